@@ -461,6 +461,7 @@ class VersionManager:
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
             is_changing=is_changing,
             rewriting=rewriting,
+            group_count=0 if store is None else len(known_groups(store, self._initial_groups)),
             warnings=[self._with_source_folders(text) for text in self.current.table.warnings],
             legacy_notes=self.current.legacy_notes(),
         )

@@ -58,6 +58,8 @@ class PluginCluster(FakeAdmin):
         self.is_changing = False
         self.rewriting: Callable[[], int] = int
         self.first_partitions = even_groups(2).firsts
+        self.group_count = 0
+        """How many groups the workers know of."""
         self.dead_nodes: set[str] = set()
         self.fixed_kinds: list[str] = []
         self.invisible: list[InvisibleField] = []
@@ -118,6 +120,7 @@ class PluginCluster(FakeAdmin):
         if command == LIST:
             plugins = [row for row in self.plugins if row.group == group]
             listing = {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
+            listing["group_count"] = self.group_count
             return listing | {"is_changing": self.is_changing, "rewriting": self.rewriting()}
         assert arguments.get("revision") == (None if arguments["action"] == "announce" else 4)
         plan = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4, **self.plan_extras}

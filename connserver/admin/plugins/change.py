@@ -32,6 +32,7 @@ from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Approve, Harm, Risks, require_consent
 from connserver.admin.plugins.retries import (
+    FAILOVER_TIMEOUT_S,
     RETRY_INTERVAL_S,
     call_with_progress,
     wait_until_served,
@@ -53,7 +54,14 @@ from connserver.cluster.admin_api.plugins import (
     PreloadPluginChange,
 )
 from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
-from connserver.errors import OUTCOME_UNKNOWN, ClusterError, DeliversAgain, OutcomeUnknown, Retryable
+from connserver.errors import (
+    OUTCOME_UNKNOWN,
+    TRY_AGAIN,
+    ClusterError,
+    DeliversAgain,
+    OutcomeUnknown,
+    Retryable,
+)
 from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
@@ -397,6 +405,16 @@ def _read_plugin_set(admin: Admin, group: int) -> GroupPlugins:
         raise _unchanged(error, f"while reading the plugins of group {group}") from None
 
 
+def _wait_for_split_groups(admin: Admin, parents: Iterable[int]) -> None:
+    """Wait until `admin.groups` includes every group that has split off from these groups.
+
+    A primary serves again right after its split, but the routing table lags until it has a worker's report.
+    """
+    count = max(_read_plugin_set(admin, group).group_count for group in parents)
+    if not until(admin.clock, lambda: len(admin.groups) >= count, FAILOVER_TIMEOUT_S):
+        raise WorkerUnavailable(f"group {count - 1} is still starting after a split: {TRY_AGAIN}{UNCHANGED}")
+
+
 def _unchanged(error: ClusterError, where: str) -> ClusterError:
     """Reword the error of a read-only request, whose outcome is known even if the worker crashed."""
     reason = str(error).removesuffix(UNCHANGED).partition(f"; {OUTCOME_UNKNOWN}")[0]
@@ -455,17 +473,35 @@ def _announce(
 ) -> None:
     """Give the new version's migrations to every group that can get its calls while running another."""
     first, plan = next(iter(plans.items()))
-    for group in sorted(_other_versions(admin, change, plans).keys() - {first}):
-        step = f"announcing the new version to group {group}"
-        show(step)
-        code = change.package.data if change.package else b""
-        request = ChangePlugin(
-            group=group, action="announce", name=plan.name, code=code, folder=change.folder
-        )
-        try:
-            with_retries(admin, group, partial(call_with_progress, admin, group, request, show))
-        except ClusterError as error:
-            raise _unchanged(error, f"while {step}") from None
+    group_count = len(admin.groups)
+    pending = sorted(_other_versions(admin, change, plans).keys() - {first})
+    parents = [first]
+    while True:
+        for group in pending:
+            _announce_to(admin, change, plan.name, group, show)
+        # A group that splits off before its parent has the announcement does not inherit it.
+        parents += pending
+        _wait_for_split_groups(admin, parents)
+        children = all_groups(admin)[group_count:]
+        if not children:
+            return
+        group_count += len(children)
+        pending = [
+            each.group
+            for each in running_plugins(admin, children)
+            if each.name == plan.name and each.digest != plan.digest
+        ]
+
+
+def _announce_to(admin: Admin, change: Change, name: str, group: int, show: Callable[[str], None]) -> None:
+    step = f"announcing the new version to group {group}"
+    show(step)
+    code = change.package.data if change.package else b""
+    request = ChangePlugin(group=group, action="announce", name=name, code=code, folder=change.folder)
+    try:
+        with_retries(admin, group, partial(call_with_progress, admin, group, request, show))
+    except ClusterError as error:
+        raise _unchanged(error, f"while {step}") from None
 
 
 # --- preloading ---
@@ -573,6 +609,8 @@ def _switch_all(
 
 def _add_split_groups(admin: Admin, plans: dict[int, PluginPlan], group_count: int) -> None:
     """Add a plan for each group that split off from a planned group before that group switched."""
+    with suppress(ClusterError):  # these groups have switched, so their outage does not fail the change
+        _wait_for_split_groups(admin, plans)
     groups = admin.groups
     for child in range(group_count, len(groups)):
         parent = Groups(groups.firsts[:child]).of(object_id(groups.firsts[child], 0))

@@ -94,6 +94,8 @@ class GroupPlugins(AdminRecord):
     """What a reload changes for the versions that a release before 0.6.0 stored; None if unknown."""
     rewriting: int = fallback(0)
     """How many objects the primary has yet to rewrite after a rollback."""
+    group_count: int = fallback(0)
+    """How many groups the worker knows of, including all that have split off from its own; 0 if unknown."""
 
 
 class ListGroupPlugins(Request[GroupPlugins]):

@@ -95,6 +95,31 @@ def test_other_groups_get_the_migrations_between_preload_and_switch(
     assert len({(each["name"], each["code"], each["folder"]) for each in sent}) == 1
 
 
+@pytest.mark.parametrize(
+    ("splits_before", "announced"), [(("announce", 1), [1, 2]), (("reload", 1), [1])], ids=["early", "late"]
+)
+def test_a_group_that_splits_off_is_included_although_the_routes_lag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, splits_before: tuple[str, int], announced: list[int]
+) -> None:
+    cluster = planning(needs_announcement=True)
+    cluster.plugins.append(replace(cluster.plugins[1], group=2))
+    sent = []
+
+    def split(command: str, arguments: dict[str, Any]) -> None:
+        if command == SWITCH:
+            sent.append((arguments["action"], arguments["group"]))
+        if splits_before in sent:
+            cluster.group_count = 3
+
+    def update_routes(seconds: float) -> None:
+        cluster.first_partitions = (0, 32_768, 49_152)
+
+    cluster.on_request = split
+    monkeypatch.setattr(cluster.clock, "sleep", update_routes)
+    reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")))
+    assert sent == [("announce", group) for group in announced] + [("reload", group) for group in range(3)]
+
+
 def test_calls_between_versions_count_only_if_a_group_keeps_the_replaced_one() -> None:
     cluster = planning(canary_impacts=[HARM | {"text": "Calls fail.", "count": 0}])
     with pytest.raises(ClusterError, match="Calls fail"):
