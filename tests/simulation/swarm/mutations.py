@@ -46,8 +46,9 @@ def _try_every_then(scan: WorkScan, record: dict[str, Any]) -> Iterator[str]:
 
 def _repeat_payments(merge: Merge, keys: list[int], later_entries: dict[int, Any]) -> None:
     """Take the two entries of a payment that was given to another player for two payments."""
-    for key in keys:
-        _merge_payment(merge, [key], later_entries)
+    with patch.object(Merge, "_add_lost_predecessors"):  # it would link them again
+        for key in keys:
+            _merge_payment(merge, [key], later_entries)
 
 
 def _keep_known_decisions(merge: Merge, later: Any) -> None:
