@@ -63,7 +63,7 @@ MUTATIONS = {
     ),
     "rollback_rewrites_nothing": Mutation((Rewrites, "_count", lambda _: 0), "a declared update is refused"),
     "unreadable_object_stops_worker": Mutation(
-        (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "a group is not served"
+        (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"
     ),
     "matches_not_paused": Mutation((Pauses, "is_paused", lambda *_: False), "a clock runs"),
     "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "PluginLoadError"),
