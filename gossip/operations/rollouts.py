@@ -33,7 +33,8 @@ def restarting_nodes(seen: Observation) -> dict[str, SettingsUse]:
             continue
         use = record.settings
         # A node that is down gets the settings when it starts, unless it went down for them.
-        is_outdated = use.running != settings.digest and cluster.states[name] == "alive"
+        # A suspected one counts, or a late heartbeat would end the operation before that node's restart.
+        is_outdated = use.running != settings.digest and cluster.states[name] in LIVING
         if is_outdated or use.turn in AWAY:
             nodes[name] = use
     return nodes

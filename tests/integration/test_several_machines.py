@@ -148,6 +148,10 @@ class Machines:
         logs = self.folder.glob("*/state/*/log/*.log")
         return [line for log in logs for line in log.read_text().splitlines() if text in line]
 
+    def node_events(self) -> str:
+        """The latest changes of the nodes' states, because the logs are deleted with the machines."""
+        return "\n".join(sorted(self.logged("event=node."))[-40:])
+
 
 @pytest.fixture
 def three(postgres: str) -> Iterator[Machines]:
@@ -187,7 +191,7 @@ def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable
                 typed = command.replace(TOKEN, tokens.pop(0)) if TOKEN in command else command
                 status, output = page.run(machine, typed)
                 tokens += re.findall(r"cs1_\S+", output)
-                assert status == 0, f"{file}:{block.line} on {machine}:\n{output}"
+                assert status == 0, f"{file}:{block.line} on {machine}:\n{output}\n{page.node_events()}"
                 assert tools["missing_line"](shown, output) is None, output
 
 

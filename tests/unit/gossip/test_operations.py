@@ -275,6 +275,16 @@ def test_new_settings_can_be_undone_at_any_step(step: int) -> None:
     assert not any(host.machine.settings.tracker.is_outdated for host in mesh.running)
 
 
+def test_a_node_that_is_only_suspected_has_yet_to_restart() -> None:
+    mesh = idle_mesh()
+    mesh.kill("n3")
+    mesh.until(lambda: mesh.states("n1")["n3"] == "suspect")
+    mesh.propose(settings(*NODES, burst=2))
+    mesh.until(lambda: "apply" in mesh.operations())
+    assert mesh.states("n1")["n3"] == "suspect"
+    assert mesh.operations()["apply"]["steps"] == 3
+
+
 def test_the_steps_of_new_settings_count_only_the_nodes_that_run() -> None:
     mesh = idle_mesh()
     mesh.kill("n3")
