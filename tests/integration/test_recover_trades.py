@@ -77,6 +77,6 @@ def test_groups_that_are_recovered_one_by_one_conserve_gold(tmp_path: Path) -> N
             for group in "01":
                 done = cluster.cli("recover", group, "--yes", timeout_s=180)
                 assert done.returncode == 0, done.stderr
-                assert "restore --at" not in done.stdout
+                assert "restore --at" not in done.stdout, done.stdout + done.stderr
             wait_for("the payments in flight", lambda: sum(balances(cluster)) == 0, 30)
             assert any(balances(cluster))

@@ -20,6 +20,7 @@ from connserver.admin.recovery.sources import (
 )
 from connserver.admin.status import live_nodes, route_of
 from connserver.cluster.admin_api.recovery import (
+    ARCHIVE_CACHE_S,
     ArchiveFailed,
     ArchiveOwner,
     GroupArchive,
@@ -27,11 +28,14 @@ from connserver.cluster.admin_api.recovery import (
     Pending,
     ReplicaLog,
 )
-from connserver.cluster.admin_api.status import GetStatus, GroupStatus
+from connserver.cluster.admin_api.status import GetStatus, GroupStatus, ProcessStatus
 from connserver.errors import ClusterError
 
 ARCHIVE_TIMEOUT_S: Final = 8.0
 DATABASE_START_TIMEOUT_S: Final = 60.0
+PROCESS_TABLE_TIMEOUT_S: Final = 10.0
+"""Several times the interval at which a supervisor sends its process table to the nodes."""
+PROCESS_TABLE_POLL_S: Final = 0.2
 OWNER_EXIT_TIMEOUT_S: Final = 3.0
 """Longer than a node caches what it has read in the archive, so that a stale answer is not final."""
 
@@ -54,6 +58,7 @@ class Survey:
     def __init__(self, admin: Admin, warn: Callable[[str], None]) -> None:
         self._admin = admin
         self._warn = cache(warn)  # a group can be inspected twice, but each warning appears once
+        self._has_outwaited_caches = False
 
     def refuse_isolated_node(self) -> None:
         """Raise ClusterError if this node is cut off from the others, which may be serving all groups."""
@@ -67,13 +72,19 @@ class Survey:
 
     def await_starting_database(self) -> None:
         """After a crash, PostgreSQL starts later than the nodes, and only it has a consistent state."""
+        # A node that has just started answers before its supervisor has told it of any process.
+        until(self._admin.clock, self._storage_processes, PROCESS_TABLE_TIMEOUT_S, PROCESS_TABLE_POLL_S)
         if self._is_database_starting():
             self._warn(f"Waiting up to {DATABASE_START_TIMEOUT_S:g} s for PostgreSQL to start.")
             until(self._admin.clock, lambda: not self._is_database_starting(), DATABASE_START_TIMEOUT_S)
 
     def _is_database_starting(self) -> bool:
-        storage = [each for each in self._admin.call(GetStatus()).processes if each.role == "storage"]
-        return any(each.state == "starting" and not each.reason_code for each in storage)
+        """A process in "backoff" is about to start again. One that keeps crashing becomes "failed"."""
+        storage = self._storage_processes()
+        return any(each.state in ("starting", "backoff") and not each.reason_code for each in storage)
+
+    def _storage_processes(self) -> list[ProcessStatus]:
+        return [each for each in self._admin.call(GetStatus()).processes if each.role == "storage"]
 
     def foreign_owner(self, group: int) -> ArchiveOwner | None:
         """Return the owner of the archive if it is another cluster. Raises ClusterError if that one runs."""
@@ -180,7 +191,7 @@ class Survey:
         return states, archive
 
     def _archive_state(self, group: int, node: str, log: ReplicaLog) -> Archive:
-        reply = self._read_archive(group, node) if isinstance(log.archive, Pending) else log.archive
+        reply = log.archive if isinstance(log.archive, GroupArchive) else self._read_archive(group, node)
         if isinstance(reply, Pending):
             return Archive(error=f"{node} could not read it within {ARCHIVE_TIMEOUT_S:g} s")
         if isinstance(reply, ArchiveFailed):
@@ -188,6 +199,16 @@ class Survey:
         return Archive(reply.era, reply.view, reply.op, is_foreign=reply.is_foreign)
 
     def _read_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | Pending:
+        reply = self._query_archive(group, node)
+        if isinstance(reply, ArchiveFailed) and not self._has_outwaited_caches:
+            # Nodes cache failures too, so this one may be that of an earlier command, which asked before
+            # PostgreSQL had started. One wait lets such failures expire for all nodes and groups.
+            self._admin.clock.sleep(ARCHIVE_CACHE_S)
+            self._has_outwaited_caches = True
+            reply = self._query_archive(group, node)
+        return reply
+
+    def _query_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | Pending:
         request = InspectReplica(group=group, node=node)
         return await_query(self._admin.clock, lambda: self._admin.call(request).archive, ARCHIVE_TIMEOUT_S)
 

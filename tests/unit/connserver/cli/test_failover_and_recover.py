@@ -13,12 +13,12 @@ from click.testing import CliRunner, Result
 from connserver.admin.nodes.failover import fail_over
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
-from connserver.cluster.admin_api.recovery import GroupLoans, OrphanedLoan
+from connserver.cluster.admin_api.recovery import ARCHIVE_CACHE_S, GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.cluster.admin_api.topology import SpreadGroups
 from connserver.errors import ClusterError, Retryable
 from tests.support.admin import FakeAdmin, VirtualClock
-from tests.support.status import NODES, cluster_status, group_status, node_status, route
+from tests.support.status import NODES, cluster_status, group_status, node_status, process_status, route
 
 
 class FakeCluster(FakeAdmin):
@@ -447,6 +447,33 @@ class TestRecover:
             (each["group"], each["archive"], each["above"]) for each in all_down.requests("recover.begin")
         ]
         assert begun == [(number, True, (2, 4)) for number in groups]
+
+    @pytest.mark.parametrize(
+        ("state", "readable_after_s"),
+        [
+            pytest.param(None, 5.0, id="not reported yet"),
+            pytest.param("backoff", 5.0, id="about to start again"),
+            pytest.param("ready", ARCHIVE_CACHE_S - 0.1, id="an earlier failure is cached"),
+        ],
+    )
+    def test_a_starting_database_is_not_taken_for_lost(self, all_down, state, readable_after_s) -> None:
+        readable_at = all_down.clock.now + readable_after_s
+
+        def status(**arguments: object) -> object:
+            shown = "ready" if all_down.clock.now >= readable_at else state
+            processes = [process_status("storage", role="storage", state=shown)] if shown else []
+            groups = [group_status(row["group"], state=row["state"]) for row in all_down.routes]
+            return cluster_status(processes=processes, groups=groups)
+
+        def look(group: int, node: str) -> object:
+            failure = {"state": "failed", "error": "it is starting"}
+            archive = all_down.archive if all_down.clock.now >= readable_at else failure
+            return {**all_down.logs[node], "archive": archive}
+
+        all_down.on |= {"status": status, "recover.look": look}
+        result = run("recover", "0", "--yes")
+        assert result.exit_code == 0
+        assert "All groups are rolled back" in result.output
 
     def recover_from_logs(self, cluster: FakeCluster, *arguments: str) -> str:
         result = run("recover", "--all", *arguments, "--yes")
