@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import time
 from collections import Counter
@@ -22,7 +23,7 @@ import pytest
 
 from connserver.admin.ledger import await_replay
 from connserver.client import Client, ClientError
-from connserver.config import Overrides, load_cluster
+from connserver.config import ClusterConfig, Overrides, load_cluster
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.providers.apple import AppleServer
@@ -242,6 +243,26 @@ def recover(cluster: Cluster, market: Market, export: Path) -> None:
     wait_for("an empty list", lambda: not cluster.ask("purchase", "list")["purchases"], 90)
 
 
+def settle_refunded_payments(cluster: Cluster, config: ClusterConfig, failed_in_replay: set[str]) -> None:
+    """Apply the ledger's entries whose player was missing in the replay and is back, as the manual says.
+
+    A backup's ledger can be seconds ahead of its game data, and so have a newcomer's payment without the
+    newcomer. Delivering that purchase ends its parked entry, but a refunded one is never delivered.
+    """
+    parked = cluster.ask("call", "list")["calls"]
+    for call in parked:
+        print("parked:", call)
+        assert call["call"] in failed_in_replay
+        assert call["kind"] in ("payment", "refund")
+        assert call["reason"] == f"there is no user {call['user']!r}"
+        cluster.ask("call", "retry", call["call"])
+    wait_for("the ledger's entries", lambda: await_replay(config, print) == 0, 90)
+    for call in parked:
+        (invoice,) = re.findall(r"^key='\w+ ([^ ,']+)", call["arguments"])
+        (record,) = listed(cluster, "shop-purchase", "--search", invoice)
+        assert record["fields"]["state"] == "refunded"
+
+
 @pytest.mark.timeout(600)
 def test_every_balance_is_right_after_failures_and_a_restore(market: Market, tmp_path: Path) -> None:
     steam, apple, google = market.servers.values()
@@ -279,8 +300,12 @@ def test_every_balance_is_right_after_failures_and_a_restore(market: Market, tmp
         cluster.down()
         assert cluster.cli("reset", "--yes").returncode == 0
         cluster.up("--from", str(backup))
-        await_replay(load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state")), print)
+        config = load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state"))
+        await_replay(config, print)
+        failed_in_replay = {call["call"] for call in cluster.ask("call", "list")["calls"]}
         recover(cluster, market, tmp_path / "orders.csv")
         wait_for("the balances", lambda: net(balances(cluster)) == net(market.balances()), 120)
+        settle_refunded_payments(cluster, config, failed_in_replay)
+        assert net(balances(cluster)) == net(market.balances())
         assert {order.id for order in steam.charged()} == sold["steam"]
         assert not cluster.ask("call", "list")["calls"]

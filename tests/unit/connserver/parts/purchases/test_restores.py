@@ -1,5 +1,7 @@
 """The ledger repeats deliveries and refunds after a restore, and the stores' reports add nothing to them."""
 
+from connserver.admin.calls import retry_call
+from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, Game
 
 
@@ -30,3 +32,23 @@ def test_a_newcomers_purchase_is_listed_until_it_is_delivered(game: Game) -> Non
     assert [row.user for row in game.world.parked] == ["cleo"]
     assert game.redeem(receipt, game.world.login("cleo")) == "delivered"
     assert not game.world.parked
+
+
+def test_a_newcomers_refunded_purchase_is_listed_until_a_retry_that_delivers_nothing(game: Game) -> None:
+    game.bought()  # so that the restored game polls the store
+    backup = game.world.backup()
+    receipt = game.google.buy("gems")
+    assert game.redeem(receipt, game.world.login("cleo")) == "delivered"
+    game.world.restore(backup)
+    game.google.refund(receipt)
+    game.world.advance(POLL_S)
+    cleo = game.world.login("cleo")
+    game.world.advance(POLL_S)
+    (parked,) = game.world.parked
+    assert (parked.kind, parked.reason) == ("payment", "there is no user 'cleo'")
+    before = game.world.fields(cleo)
+    retry_call(operator(game.world), parked.call)
+    game.world.advance(POLL_S)
+    assert not game.world.parked
+    assert game.world.fields(cleo) == before
+    assert sorted(game.records()) == ["delivered", "refunded"]
