@@ -36,6 +36,7 @@ ABLE: Final = frozenset[ReplicaStateName]({"normal", "view_change"})
 """The states in which a replica has a log and takes part in its group."""
 
 ProcessStateName: TypeAlias = Extensible[Literal["starting", "ready", "stopped", "failed", "backoff"]]
+STARTING_UP: Final = frozenset[ProcessStateName]({"starting", "backoff"})
 FORK_SERVER: Final = "forkserver"
 WORKER: Final = "worker"
 METRICS: Final = "metrics"

@@ -29,6 +29,7 @@ from connserver.cluster.admin_api.recovery import (
     ReplicaLog,
 )
 from connserver.cluster.admin_api.status import GetStatus, GroupStatus, ProcessStatus
+from connserver.cluster.states import STARTING_UP
 from connserver.errors import ClusterError
 
 ARCHIVE_TIMEOUT_S: Final = 8.0
@@ -81,7 +82,7 @@ class Survey:
     def _is_database_starting(self) -> bool:
         """A process in "backoff" is about to start again. One that keeps crashing becomes "failed"."""
         storage = self._storage_processes()
-        return any(each.state in ("starting", "backoff") and not each.reason_code for each in storage)
+        return any(each.state in STARTING_UP and not each.reason_code for each in storage)
 
     def _storage_processes(self) -> list[ProcessStatus]:
         return [each for each in self._admin.call(GetStatus()).processes if each.role == "storage"]
