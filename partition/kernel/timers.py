@@ -371,6 +371,13 @@ class Timers:
         """Whether a timer has begun, and now waits, borrows or has failed."""
         return timer.oid in self._waiting
 
+    def awaits_turn(self, timer: Timer) -> bool:
+        """Whether a timer has not begun at this primary, and an earlier one has to run first."""
+        if self.has_begun(timer):
+            return False
+        first = self.first(timer.target)
+        return first is not None and first.position < timer.position
+
     def is_current(self, timer: Timer) -> bool:
         """Whether a timer has been neither cancelled nor replaced."""
         return self._by_oid.get(timer.oid) is timer

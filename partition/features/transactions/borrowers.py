@@ -521,13 +521,17 @@ class Borrowers:
         return None
 
     def _timer_of(self, borrow: Borrow, body: int) -> Timer | None:
-        """Return a transaction's timer, unless it has changed, or a failover has run it already."""
+        """Return a transaction's timer, unless it has changed, has run already, or has lost its turn."""
         assert borrow.timer is not None
         name, due = borrow.timer
         timer = self._timer_runs.timers.find(body, name)
         call = borrow.call
         is_same = timer and (timer.due, timer.method, timer.arguments) == (due, call.method, call.arguments)
-        return timer if is_same else None
+        if timer is None or not is_same:
+            return None
+        # A transaction outlives the primary that began it. If the next one's clock is behind, a handler can
+        # set an earlier timer meanwhile. This timer is still queued then, and starts again in its turn.
+        return None if self._timer_runs.timers.awaits_turn(timer) else timer
 
     def _refuse(self, borrow: Borrow, error: ClientError) -> None:
         """End a transaction that cannot run. That happens at its target if it has a timer, or gets parked."""
@@ -553,7 +557,7 @@ class Borrowers:
             return
         # Only the transaction of a timer brings any other error to its target.
         timer = self._timer_of(borrow, body)
-        if timer is None:  # it was cancelled or changed meanwhile
+        if timer is None:  # it was cancelled or changed meanwhile, or will start again
             self._end(borrow, Outcome())
             return
         arguments = self._arguments_without_missing(borrow)

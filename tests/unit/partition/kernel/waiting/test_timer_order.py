@@ -196,6 +196,19 @@ def test_later_calls_do_not_overtake_one_that_waits_for_a_timer(game, restarts):
     assert game.log_after(1) == [1, 99, 100, 101]
 
 
+@pytest.mark.parametrize(("outage_s", "log_after_outage"), [(0, []), (6, [1, 2])])
+def test_a_transaction_from_before_the_clock_was_set_back_keeps_the_order(game, outage_s, log_after_outage):
+    game.set(2, 10, game.bob)
+    game.world.advance(9.9)
+    with game.world.hold(1):
+        game.world.advance(0.2)
+        game.world.restart(-5)
+        game.set(1, 2, game.bob)
+        game.world.advance(outage_s)
+    assert game.log_after(1) == log_after_outage
+    assert game.log_after(5) == [1, 2]
+
+
 def test_a_member_who_calls_and_leaves_at_once_is_answered_after_the_timer(game):
     room = game.ann.join("auction")
     TIMEOUTS["end"] = 1
