@@ -78,7 +78,7 @@ class Recovery(ViewChange):
             if not self.form_write:
                 self._tick_forming()
             return
-        # Without a log, `primary_seen_at` is when the transfer last made progress, whoever its source is.
+        # Without a log, `primary_seen_at` is when the transfer last made progress, from any source.
         if self.transfer is not None and self.now - self.primary_seen_at <= timing.suspicion:
             if self.may_retry(self.peers[self.transfer.source].asked_at, 2 * timing.retry):
                 self._fetch_now(self.transfer.source)

@@ -289,7 +289,11 @@ class Publication:
     ) -> bytes:
         """Pack a `room.shared` message. `near` is a value and `events` a field, unless they are empty."""
         set_size = len(values) + 1 if near else len(values)
-        field_count = len(fields) + (1 if set_size else 0) + (1 if events else 0)
+        field_count = len(fields)
+        if set_size:
+            field_count += 1
+        if events:
+            field_count += 1
         header = _HEADERS[field_count]
         if fields or values:
             return b"".join([header, self._head, *fields, _SET[set_size], *values, near, events])
