@@ -603,7 +603,7 @@ class Primary:
 
     @property
     def is_drained(self) -> bool:
-        """Whether everything has committed since `drain`."""
+        """Whether no input is accepted, and everything has committed."""
         return self._drained
 
     def _drain_if_requested(self) -> None:
@@ -616,7 +616,6 @@ class Primary:
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()
         self.draining = True
-        self._drained = False
         self._flush.mark()
 
     def resume(self) -> None:
@@ -624,6 +623,7 @@ class Primary:
         self._drain_requested = False
         if self.draining and not (self._is_split or self._is_retired):
             self.draining = False
+            self._drained = False
             postponed, self._postponed = self._postponed, []
             for action in postponed:
                 action()

@@ -85,6 +85,21 @@ def test_the_split_is_the_last_entry_and_its_commit_ends_the_grant(primary: Prim
     assert_new_group_is_reported(primary)
 
 
+def test_a_split_after_a_cancelled_handoff_ends_the_grant_too(primary: PrimaryHarness) -> None:
+    primary.worker.drain()
+    primary.loop.run()
+    primary.commit()
+    assert primary.worker.is_drained
+    primary.worker.resume()
+
+    end_grant = request_split(primary)
+    primary.ack(ALL_OUTPUTS)
+    primary.loop.run(NEXT_POLL_S)
+    primary.commit()
+    assert has_split(primary)
+    end_grant.assert_called_once()
+
+
 def test_commands_are_refused_while_players_wait_for_the_split(primary: PrimaryHarness) -> None:
     """Otherwise `group split`, which measures the pause with commands, would leave this part out."""
     request_split(primary)
