@@ -58,8 +58,7 @@ class Recovery(part.Part):
         """Give the player a record of an entry, and start its next step."""
         store = entry["store"]
         receipt = entry["receipt"]
-        buyer = self._catalog.buyer(ctx, me, store)
-        transaction = {**entry["sale"], "token": entry["token"], "buyer": buyer}
+        transaction = {**entry["sale"], "token": entry["token"]}
         sale = Transaction(**transaction)
         record = self._receipts.find(ctx, me, store, sale, receipt)
         if record is None:
@@ -76,6 +75,8 @@ class Recovery(part.Part):
         # With a receipt, the store is asked again: Google Play refunds what waits for three days.
         if receipt and record.state == "pending":
             return ctx.call(record, self._fulfillment.advance)
+        # This is the game's code, which can fail. A chargeback must not depend on it: it has left its list.
+        transaction["buyer"] = self._catalog.buyer(ctx, me, store)
         return ctx.call(record, self._fulfillment.update, transaction=transaction)
 
     @part.internal("adopted")

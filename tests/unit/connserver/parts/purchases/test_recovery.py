@@ -246,6 +246,18 @@ def test_a_chargeback_stays_listed_until_its_product_is_back_in_the_catalog(game
         assert (listed(game), game.field(player=again)) == ({}, -100)
 
 
+def test_a_chargeback_is_collected_even_if_the_games_buyer_function_then_fails(game):
+    order = buy_on_steam(game)
+    game.ann.call("game.act", verb="erase")
+    game.steam.refund(order, chargeback=True)
+    game.world.advance(2 * POLL_S)
+    answers = ["7656"]  # enough to find the list; a second call raises
+    game.world.use([game.plugin(buyer=lambda ctx, me, store: answers.pop())])
+    again = game.world.login("annabel again")
+    game.world.advance(2 * POLL_S)
+    assert (listed(game), game.field(player=again)) == ({}, -100)
+
+
 def test_a_shop_that_has_sold_cannot_go_back_to_verify(game):
     game.bought()
     unset = dict.fromkeys(("catalog", "stores", "on_refund", "on_unlock", "buyer", "tester_role"))
