@@ -68,6 +68,8 @@ class FeatureLevel(IntEnum):
 
     A rollback rewrites objects, and plugins can declare an edition.
     """
+    DEPARTURES = 11
+    """The end of a membership is kept for a client that has missed it."""
 
 
 KNOWN: Final = max(FeatureLevel)
