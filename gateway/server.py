@@ -22,7 +22,7 @@ from typing import Final
 from msgspec import structs
 
 from connserver import telemetry
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayReport, RequestKind
 from connserver.cluster.release import release
 from connserver.config import Endpoint, settings_of
@@ -337,7 +337,6 @@ class Gateway:
         """Handle the gossip process's comparison of this gateway with those of other nodes."""
         if advice.clock is not None:
             self.context.clock.follow_remote(advice.clock)
-        self.context.has_line = advice.level >= FeatureLevel.RESTORES
         if advice.settings != self._settings:
             self.on_outdated()
         self._service.advised(advice.leave, self.loop.time(), at_once=advice.at_once)

@@ -22,7 +22,6 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import ArchiveReplacement, RouteEntry
 from connserver.cluster.states import LIVING, STORAGE
 from connserver.errors import DatabaseUnreachable
@@ -110,7 +109,7 @@ class ArchiveChoice:
         can_copy = cluster.reaches(cluster.node, self.current)
         source = self.current.rank if can_copy else None
         since = self._wall_ms() // 1000
-        former_holders = self._former_holders(cluster, since)
+        former_holders = self._former_holders(since)
         self.adopt(replace(proposal, since=since, source=source, former_holders=former_holders))
 
     def alerts(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:
@@ -134,10 +133,8 @@ class ArchiveChoice:
     def _fails_over(self) -> bool:
         return self._started.fails_over and not self.current.dsn
 
-    def _former_holders(self, cluster: ClusterState, unix_time: int) -> tuple[str, ...]:
+    def _former_holders(self, unix_time: int) -> tuple[str, ...]:
         """The nodes whose history the next database should await."""
-        if cluster.level < FeatureLevel.RESTORES:
-            return ()  # the erasures of release 0.7.0 would not wait for it
         if not self.current.node or not self._started.has_history:
             return ()
         nodes = {self.current.node}

@@ -12,7 +12,6 @@ from math import inf
 from random import Random
 
 from connserver.cluster.admin_api.objects import BeginUndo
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image, OutputKind, RequestKind
 from connserver.cluster.messages.streams import read_login
 from connserver.errors import ClientError, NotFound
@@ -360,8 +359,6 @@ class Group:
 
     def set_level(self, level: int) -> None:
         """Adopt the cluster's feature level."""
-        if self.dispatcher.level < FeatureLevel.RESTORES <= level:
-            self.dispatcher.schedule.restart()  # so that `Invitations` protects its older rooms now
         self.dispatcher.level = level
 
     def run_inputs(self) -> None:

@@ -20,7 +20,6 @@ from connserver.protocol.ids import format_oid, named_id, parse_oid
 
 POLL_INTERVAL_S: Final = 0.1
 ASSIGN_TIMEOUT_S: Final = 15.0
-ENABLE_TIMEOUT_S: Final = 5.0
 STALLED_REPLAY_S: Final = 120.0
 
 
@@ -69,14 +68,6 @@ def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
                 f"the payment has failed for {user} too, and is parked as {row.id}: {row.problem}"
             )
     return row
-
-
-def await_recording(admin: Admin) -> None:
-    """Wait until the end of an upgrade has reached the workers. A group that is down starts with it."""
-    for _ in attempts(admin.clock, ENABLE_TIMEOUT_S, POLL_INTERVAL_S):
-        with suppress(ClusterError):
-            if all(admin.call(GetReplayStatus(group=group)).is_enabled for group in admin.groups):
-                return
 
 
 def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> int:

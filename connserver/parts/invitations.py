@@ -14,7 +14,6 @@ from hashlib import blake2b
 from typing import Any, Final, TypedDict
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
 from connserver.parts.part import Part
@@ -133,9 +132,7 @@ class Invitations(Part):
     def _reserve(self, ctx: Context, me: _Code, proof: bytes) -> dict[str, str]:
         if me.room:
             raise Refused("taken", "the generated code is already in use: try again")
-        prefix = ""
-        if ctx.level >= FeatureLevel.RESTORES:  # 0.7.0 records no guests
-            prefix = LOCKED_PREFIX if proof else PRIVATE_PREFIX
+        prefix = LOCKED_PREFIX if proof else PRIVATE_PREFIX
         me.room = f"{self._room_kind}:{prefix}{_random_letters(ctx, ROOM_NAME_LENGTH).lower()}"
         me.proof = proof
         self._schedule_check(ctx, me)
@@ -209,19 +206,15 @@ class Invitations(Part):
         raise_if_wrong(answer, "room", "the password is wrong")
         room = answer["room"]
         target = self._room_object(ctx, room)
-        # The name shows a private room even if the code's group has learned of the level before this one.
-        records_guests = ctx.level >= FeatureLevel.RESTORES or bool(initial_privacy(room))
-        if records_guests:
-            return ctx.call(
-                target,
-                self._invite,
-                user=me.ref,
-                has_password=answer.get("has_password", False),
-                then=self._on_room_probed,
-                invitation=invitation,
-                room=room,
-            )
-        return ctx.call(target, self._probe, then=self._on_room_probed, invitation=invitation, room=room)
+        return ctx.call(
+            target,
+            self._invite,
+            user=me.ref,
+            has_password=answer.get("has_password", False),
+            then=self._on_room_probed,
+            invitation=invitation,
+            room=room,
+        )
 
     @part.internal("invite")
     def _invite(self, ctx: Context, me: Object, user: Ref[Object], has_password: bool = False) -> None:
@@ -240,8 +233,6 @@ class Invitations(Part):
 
     @part.internal("protect-older-room")
     def _protect_older_room(self, ctx: Context, me: _Code) -> None:
-        if ctx.level < FeatureLevel.RESTORES:
-            return
         if me.room and not initial_privacy(me.room):
             room = self._room_object(ctx, me.room)
             ctx.call(room, self._protect, missing_ok=True, has_password=bool(me.proof))

@@ -18,7 +18,6 @@ from __future__ import annotations
 from typing import ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions
@@ -197,7 +196,7 @@ class Presence(Part):
 
     @part.method("list")
     def _list(self, ctx: Context, me: Object) -> Lists | Reply[Lists]:
-        if ctx.level >= FeatureLevel.RESTORES and not ctx._is_present(me):  # for example, over HTTP
+        if not ctx._is_present(me):  # for example, over HTTP
             self._call_roll(ctx, me, self._mutual_friends(ctx, me))
         return self._list_when_current(ctx, me, ctx.now + ROLL_CALL_WAIT_S)
 
@@ -332,7 +331,7 @@ class Presence(Part):
             if online is None or self._is_blocked(ctx, me, friend):
                 return
             self._send_current(ctx, me, friend)  # changes are announced only to mutual friends
-        elif online and not entry["online"] and ctx.level >= FeatureLevel.RESTORES:
+        elif online and not entry["online"]:
             self._send_current(ctx, me, friend)  # a logout may have skipped this friend as offline
         self._stop_awaiting(ctx, me.named, friend)
         self._update(ctx, me, entry, online)
@@ -345,10 +344,7 @@ class Presence(Part):
             if self._is_blocked(ctx, me, name):  # by a guard that does not call `ON_BLOCK`
                 self._end_friendship(ctx, me, name)
                 del friends[name]
-        if ctx.level < FeatureLevel.RESTORES:
-            for name in friends:
-                self._send_status(ctx, me, name, online)
-        elif online:
+        if online:
             self._call_roll(ctx, me, friends)
         else:
             # A friend who has yet to answer may be online, and a temporary user is gone before the answer.

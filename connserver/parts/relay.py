@@ -16,7 +16,6 @@ import zlib
 from typing import Final, Literal, TypedDict
 
 from connserver import ClientError, Context, Member, Plugin, Refused, RoomObject, method, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.invitations import Invitations
 from connserver.parts.part import Part
@@ -85,8 +84,6 @@ class Relay(Part):
         # --- membership ---
 
         def on_create(self, ctx: Context) -> None:
-            if ctx.level < FeatureLevel.RESTORES:  # a gateway of 0.7.0 would discard the datagrams
-                raise Refused("upgrading", "the relay is available once the cluster's upgrade is finished")
             if len(self.mode) > MAX_MODE_CHARS:
                 raise Refused("bad_mode", f"a mode can have at most {MAX_MODE_CHARS} characters")
 

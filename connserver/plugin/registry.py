@@ -104,8 +104,8 @@ class Plugin:
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
-        self.level_10_features: list[str] = []  # what its parts do that release 0.7.0 cannot
-        # Nothing reads these two, but parts that games have copied from earlier releases append to them.
+        # Nothing reads these three, but parts that games have copied from earlier releases append to them.
+        self.level_10_features: list[str] = []
         self.new_features: list[str] = []
         self.newest_features: list[str] = []
         self.folder = ""  # set by the loader

@@ -241,7 +241,7 @@ class Avatar(Entity):
         return None
 
     def _cs_delete(self, ctx: Context) -> None:
-        """Begin a deletion in the form that release 0.7.0 stores and understands."""
+        """Begin a deletion that was stored before feature level 10."""
         ctx.call(self, type(self).on_delete, then=Avatar._cs_deleted)
 
     def _cs_deleted(self, ctx: Context, result: Result) -> None:

@@ -8,7 +8,6 @@ from dataclasses import replace
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
 from connserver.plugin.declarations import UndoPolicy, as_names
@@ -431,10 +430,7 @@ class World(Generic[S]):
             entities = running.get().entities
             places = []
             if oid := entities.avatar_of(self.name, ctx.objects.user(user)):
-                if ctx.level >= FeatureLevel.RESTORES:
-                    entities.delete_avatar(self.name, user)
-                else:
-                    ctx.call(oid, avatar._cs_delete)
+                entities.delete_avatar(self.name, user)
                 places = [checked_place(self._declared, map_name, Ref(oid)) for map_name in self.maps]
             entities.delete_instances(self.name, ctx.objects.user(user), places)
 

@@ -51,8 +51,6 @@ class GatewayContext:
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
     workers_may_pause: bool = False
     """A debugger can stop the workers, so requests never time out, and keepalives keep clients waiting."""
-    has_line: bool = False
-    """Whether all workers know the waiting line, and so accept `next` in a `logout`."""
     rates: ClientRates = field(init=False)
     in_flight: int = field(init=False)
     logins: AddressLimit = field(init=False)
@@ -107,8 +105,7 @@ def handle_before_login(
             reply = replies.hello(message, context.limits, context.keepalive_ms, context.clock)
             if accepts_padding(message, encoding):
                 reply["wake_bytes"] = WAKE_BYTES
-            if context.has_line:
-                reply["line"] = True
+            reply["line"] = True
             if context.is_dev:
                 reply["dev"] = True
             return LocalReply(reply)

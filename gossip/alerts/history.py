@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import ArchiveReplacement
 from connserver.storage.replacement import FIRST_GENERATION, HISTORY_WAIT_S
 from gossip.alerts.registry import Alert
@@ -18,7 +17,7 @@ NOTICE_S: Final = 3_600
 
 def history_alerts(cluster: ClusterState, archive: ArchiveReplacement, unix_time: float) -> Iterator[Alert]:
     """Follows what the holder finds in its database, because a planned copy can fail."""
-    start = _history_start(cluster, archive)
+    start = _history_start(cluster)
     database = cluster.holder_usage.database
     sources = [node for node in archive.former_holders if node in cluster.states]
     if database and database.is_history_awaited and sources:
@@ -43,12 +42,10 @@ def history_alerts(cluster: ClusterState, archive: ArchiveReplacement, unix_time
         yield Alert("history-left-behind", "storage", text)
 
 
-def _history_start(cluster: ClusterState, archive: ArchiveReplacement) -> float:
+def _history_start(cluster: ClusterState) -> float:
     database = cluster.holder_usage.database
     if database and database.history_since is not None:
         return database.history_since
-    if cluster.level < FeatureLevel.RESTORES and archive.source is None:
-        return archive.since  # release 0.7.0 does not report it
     return 0.0
 
 

@@ -15,7 +15,6 @@ from uuid import NAMESPACE_OID, uuid5
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import AdvisesAsking, AdvisesCall, ClientError, Refused, WrongPartition
 from connserver.limits import (
     CALLBACK_EFFECTS,
@@ -302,8 +301,6 @@ class RunContext(Context):
         name = self.plugins.internal_of(reader).name
         if not is_user(user):
             raise TypeError(f"{name} needs a user object, not a {type(user).__name__}; borrow the user")
-        if self.level < FeatureLevel.RESTORES:
-            self.refuse_borrowed(user, f"until the server's upgrade is finished, {name}")
         readings = transaction.readings[user.oid] if transaction.readings else {}
         if name not in readings:
             transaction.missing_reading = MustRead(user.oid, name)
@@ -311,14 +308,8 @@ class RunContext(Context):
         return dict(readings[name])
 
     def internal_method(self, callback: Callback) -> Method:
-        """Return the method for work that is stored. Raises TypeError if a worker may not know it."""
-        method = self._environment.plugins.internal_of(callback)
-        if method.level and self.level < method.level:
-            # Not Refused, which would end a timer's handler for good instead of parking it.
-            raise TypeError(
-                f"the previous release cannot call {method.name}; run `cs-cluster upgrade --finish` first"
-            )
-        return method
+        """Return the method for work that is stored."""
+        return self._environment.plugins.internal_of(callback)
 
     def plain_method(self, callback: Callback) -> Method:
         """Return the method for a sweep or a message. Raises TypeError if it borrows objects."""
@@ -474,8 +465,7 @@ class RunContext(Context):
 
     def record(self, type: FactType, key: str, callback: Callback, /, **arguments: Any) -> None:
         fact = checked_fact(self, type, key, self.plain_method(callback), arguments)
-        if self.level >= FeatureLevel.RESTORES:
-            self.add(fact)
+        self.add(fact)
 
     def export_user(self, user: Object) -> dict[str, Any] | Reply:
         self._require_user(user, "ctx.export_user")
@@ -486,11 +476,6 @@ class RunContext(Context):
     def _require_user(self, user: Object, what: str) -> None:
         if not isinstance(user, Object) or not is_user(user):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
-
-    def require_level(self, level: FeatureLevel) -> None:
-        """Raise Refused until an upgrade to this feature level is finished."""
-        if self.level < level:
-            raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
 
     @checked_call
     def call(

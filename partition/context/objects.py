@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OR_BORROW, AdvisesAsking, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Callback, Context, Objects, Target
@@ -150,8 +149,6 @@ class RunObjects(Objects):
     ) -> Reply[Any]:
         context = self._context
         search = checked_search(self._kind(kind), where or {}, order_by, limit, after, show)
-        if search.selection.filters:
-            context.require_level(FeatureLevel.RESTORES)
         continuation = context.continuation(then)
         if continuation is None and arguments:
             raise TypeError(f"ctx.objects.search: unknown argument `{min(arguments)}`")

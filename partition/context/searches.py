@@ -39,11 +39,6 @@ def check_searchable(kind: Kind) -> None:
                 )
 
 
-def searches_collections(kind: Kind) -> bool:
-    """Whether a kind's `search` has a collection, words or a count, which release 0.7.0 cannot index."""
-    return any(path.computed or path.item_type is not None for path in searched_paths(kind).values())
-
-
 def checked_search(
     kind: Kind,
     where: Mapping[str, Any],

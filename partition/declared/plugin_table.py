@@ -219,8 +219,6 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     """The rules of its edition."""
     conversions: dict[str, Conversions] = field(default_factory=dict)
     """Whether it converts arguments as releases before 0.6.0 did."""
-    level_10_features: dict[str, str] = field(default_factory=dict)
-    """Something that its parts do and release 0.7.0 cannot, if there is any such thing."""
 
     # --- handlers ---
 

@@ -18,7 +18,6 @@ from contextlib import suppress
 from math import inf
 from typing import Any, ClassVar, Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import STALLED_LOAN_S
@@ -304,8 +303,7 @@ class States:
                 if former is not None:
                     return  # newer plugins have written it; this group asks again when it has them too
             self._publish(state)
-            # A primary of the previous release would take the merged changes as sent.
-            self._flush(at_once=self._dispatcher.level < FeatureLevel.RESTORES)
+            self._flush()
             if state.name in self._stored.merging and self._sessions.get(author) is not None:
                 self.events.send_ahead(state.name, author)
             self.changed.emit(state)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from connserver.cluster.feature_levels import FeatureLevel
 from partition.kernel.handlers.effects import Outcome
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.system_objects import StoredRecord, SystemObjects
@@ -57,7 +56,7 @@ class PaymentStamps:
 
     def _renew(self, outcome: Outcome) -> None:
         dispatcher = self._dispatcher
-        if dispatcher.causes is None or dispatcher.level < FeatureLevel.RESTORES:
+        if dispatcher.causes is None:
             return
         for image in outcome.images:
             kind = dispatcher.plugins.kinds.of_image(image)

@@ -12,7 +12,6 @@ from operator import attrgetter, itemgetter
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
 from partition.kernel.handlers.ancestry import derive
@@ -40,7 +39,7 @@ class Timer(Struct, frozen=True):
     """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`.
 
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
-    `ancestry`: see `partition.kernel.handlers.ancestry`. It is 0 if release 0.7.0 may have to read the timer.
+    `ancestry`: see `partition.kernel.handlers.ancestry`. It is 0 in timers from before feature level 10.
     `is_paid`: a payment has set it, so its run is a payment too, which an undo keeps.
     """
 
@@ -112,7 +111,6 @@ class Timers:
         self._scans = scans
         self._retries = retries
         self._objects = objects
-        self._dispatcher = dispatcher
         due_times = self._due_times = dispatcher.store.due_times
         self._by_target: dict[int, dict[str, Timer]] = {}
         """The decoded timers, by their object and name."""
@@ -230,20 +228,14 @@ class Timers:
         if timer.every_s:
             timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
         replaces_paid_timer = former is not None and former.is_paid
-        is_paid = change.is_paid or replaces_paid_timer
-        if is_paid and self._dispatcher.level >= FeatureLevel.RESTORES:
+        if change.is_paid or replaces_paid_timer:
             timer = replace(timer, is_paid=True)
         if former and _work_of(former) == _work_of(timer):
             ancestry = former.identity  # a game may set the same timer at each login
         if not ancestry:
             # IDs alone are not unique: a restored game, or another cluster, assigns them again.
             ancestry = derive(oid, self._objects.turn.now)
-        self._put(self._with_ancestry(timer, ancestry))
-
-    def _with_ancestry(self, timer: Timer, ancestry: int) -> Timer:
-        if self._dispatcher.level < FeatureLevel.RESTORES:
-            return timer  # the previous release could not undo a timer with this field
-        return replace(timer, ancestry=ancestry)
+        self._put(replace(timer, ancestry=ancestry))
 
     def _put(self, timer: Timer) -> None:
         self._objects.write(timer.oid, TIMER, _stored(timer))
@@ -253,7 +245,7 @@ class Timers:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
         for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
             self._read_partition(partition_of(timer.oid))
-            self._put(self._with_ancestry(replace(timer, due=timer.due + seconds), timer.identity))
+            self._put(replace(timer, due=timer.due + seconds, ancestry=timer.identity))
 
     def of_objects(self, targets: Set[int]) -> list[Timer]:
         """Return the pending timers of these objects."""

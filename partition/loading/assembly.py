@@ -116,8 +116,6 @@ def _build(
         table.providers += plugin.providers
         plugin.renamed_kinds.check([kind.name for kind in plugin.kinds])
         table.retentions += plugin.retentions
-        if plugin.level_10_features:
-            table.level_10_features[plugin.name] = plugin.level_10_features[0]
         table.conversions[plugin.name] = Conversions(is_legacy=plugin.name in legacy)
         with table.conversions[plugin.name].applied():
             for declared in plugin.kinds:

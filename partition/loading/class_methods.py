@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.declarations import ClientOptions
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
@@ -150,7 +149,7 @@ class ClassMethods:
 
     def _is_candidate(self, attribute: str, function: Callable[..., Any]) -> bool:
         """Whether a function is meant to take `(self, ctx, …)`, whatever its other parameters are."""
-        if self._needs_level_10(attribute):
+        if self._yields_name(attribute):
             if is_server_code(function):
                 return False  # built-in parts declare theirs, because a stored name can never change
         elif self._base is RoomObject:
@@ -158,8 +157,8 @@ class ClassMethods:
             return vars(self._owners(attribute)[0])[attribute] is function
         return list(parameters_of(function))[1:2] == ["ctx"]
 
-    def _needs_level_10(self, attribute: str) -> bool:
-        """Whether release 0.7.0 cannot call a method. It then must not displace any that it can call."""
+    def _yields_name(self, attribute: str) -> bool:
+        """Whether release 0.7.0 could not call a method, so that its stored work must mean another one."""
         if self._base is RoomObject:
             # That release ignores the mixins that follow RoomObject, as in `class Duel(RoomObject, Clocks)`.
             order = self._cls.__mro__
@@ -175,7 +174,7 @@ class ClassMethods:
             payment=isinstance(declared, ClientOptions) and declared.payment,
             signature=replace(method.signature, me=self._class_of_targets(attribute)),
             create=self._base is Instance and attribute in CREATING,
-            level=FeatureLevel.RESTORES if self._needs_level_10(attribute) else 0,
+            yields_name=self._yields_name(attribute),
         )
 
     def _class_of_targets(self, attribute: str) -> type[Object]:
@@ -204,11 +203,11 @@ class ClassMethods:
             del functions[1:]  # it cannot stand for the functions that it overrides
         for function in filter(inspect.isfunction, functions):
             known = table.by_function.setdefault(function, method)
-            if not known.level:
+            if not known.yields_name:
                 continue  # release 0.7.0 stores this function under that name too
             # An earlier kind may override it, with optional parameters that this one lacks.
             is_closer = method.unbound is function and known.unbound is not function
-            if is_closer or not method.level:
+            if is_closer or not method.yields_name:
                 table.by_function[function] = method
 
     def _is_taken(self, method: Method) -> bool:
@@ -216,7 +215,7 @@ class ClassMethods:
         if other := self._table.internals.get(method.name):
             return not other.attribute
         # Otherwise the rename is refused, but a released game may have kept a helper of that name.
-        return method.level > 0 and method.name in former_method_names(self._plugin)
+        return method.yields_name and method.name in former_method_names(self._plugin)
 
     def _owners(self, attribute: str) -> list[type]:
         """Return the classes that define an attribute, nearest first."""

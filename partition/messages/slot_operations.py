@@ -1,4 +1,4 @@
-"""The operations of `partition.features.sessions.capacity`: volatile, and from `FeatureLevel.RESTORES`."""
+"""The operations of `partition.features.sessions.capacity`, which are all volatile."""
 
 from __future__ import annotations
 

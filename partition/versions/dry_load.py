@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import importlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -21,13 +21,11 @@ import msgspec
 from msgspec import Struct, field
 
 from connserver import system
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import DeliversAgain, PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S, PLUGIN_TEST_S
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import plugin_warnings
 from connserver.protocol.records import pack_record
-from partition.context.searches import searches_collections
 from partition.declared.plugin_table import PluginTable
 from partition.features.sessions.deletion_handlers import reads_last_fields
 from partition.loading.assembly import assemble
@@ -260,32 +258,8 @@ def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
 
 
 def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
-    """See `Loaded.features`."""
-    return {plugin: (int(FeatureLevel.RESTORES), text) for plugin, text in _level_10_features(table)}
-
-
-def _level_10_features(table: PluginTable) -> Iterator[tuple[str, str]]:
-    """Yield a plugin's name and a description for each declaration that release 0.7.0 cannot run."""
-    for plugin, rules in table.rules.items():
-        if rules:
-            yield plugin, f"plugin {plugin} declares an edition"
-    yield from table.level_10_features.items()
-    for kind in table.kinds.by_name.values():
-        if searches_collections(kind):
-            yield kind.plugin, f"kind {kind.name} can be searched by a collection or by words"
-    for method in (*table.declared_internals, *table.client_methods()):
-        # Only a `@method` counts. It bypasses the gates with `gated=False` or `payment=True`.
-        is_method_of_class = method.unbound is not None
-        if is_method_of_class and not method.is_gated:
-            yield method.plugin, f"the @method {method.name} has `gated` or `payment`"
-    for name, hook in table.watch_hooks.items():
-        yield hook.plugin, f"kind {name} can be watched"
-    for gate in table.gates:
-        if gate.signature.takes("room"):
-            yield gate.plugin, f"the gate {gate.name} takes `room`"
-    for kind in table.kinds.by_name.values():
-        if not kind.reuse_names:
-            yield kind.plugin, f"kind {kind.name} has reuse_names=False"
+    """See `Loaded.features`. Release 0.8.0 can run all that a plugin can declare; list anything new here."""
+    return {}
 
 
 def main() -> None:

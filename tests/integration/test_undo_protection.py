@@ -9,6 +9,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from connserver import Context, HttpRequest, Object, Plugin, sensitive, transient
 from connserver.admin.history.declarations import Declarations
@@ -17,11 +18,11 @@ from connserver.admin.objects import delete_object
 from connserver.admin.undo.plan import Options, Plan
 from connserver.admin.undo.summary import summarize
 from connserver.cli.game_data.undo import describe_result, print_plan
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid, to_bigint
 from connserver.testing import FakeStore
 from partition.archive.purge import HistoryPurge, KindNames
+from partition.kernel.timers import Timers
 from partition.objects.schema.masking import MASK
 from partition.testing import Client, TestWorld
 from tests.support.operator import operator
@@ -226,8 +227,12 @@ def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None
 
 
 @pytest.mark.parametrize("earlier_runs", [2, 600])
-def test_deliveries_by_the_timers_of_a_payment_are_kept(shop: Shop, earlier_runs: int) -> None:
-    shop.world._cluster.set_level(FeatureLevel.UPDATES)  # its timers have no mark, and must be traced
+def test_deliveries_by_the_timers_of_a_payment_are_kept(
+    shop: Shop, earlier_runs: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Timers from before feature level 10 have no mark, and must be traced.
+    put = Timers._put
+    monkeypatch.setattr(Timers, "_put", lambda timers, timer: put(timers, replace(timer, is_paid=False)))
     shop.act("subscribe")
     shop.world.advance(100 * earlier_runs + 50)
     shop.since = moment(shop.world)

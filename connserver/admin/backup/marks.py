@@ -14,8 +14,6 @@ from connserver.admin.client import Admin
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.admin.host.database import existing_database, is_running, require_current
 from connserver.admin.operations import Progress
-from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.errors import ConnServerError
@@ -45,7 +43,7 @@ def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent
     try:
         if not cluster_id or not directory.path.is_dir():  # there is no backup to return to
             return ""
-        if config.backup.continuous and is_running(config) and _can_cut(admin):
+        if config.backup.continuous and is_running(config):
             show("saving a restore point")
             _cut(admin, directory, label, is_urgent=is_urgent)
         else:
@@ -57,10 +55,6 @@ def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent
     finally:
         show("")
     return ""
-
-
-def _can_cut(admin: Admin) -> bool:
-    return admin.call(GetStatus()).level >= FeatureLevel.RESTORES
 
 
 def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: bool) -> None:

@@ -28,7 +28,6 @@ class Declarations:
     user_kinds: set[str] = field(default_factory=lambda: {USER})
     payment_handlers: set[str] = field(default_factory=set)
     masking: Masking = field(default_factory=Masking)
-    has_payment_stamps: bool = True
     instance_kinds: set[str] = field(default_factory=set)
     maps_with_floors: dict[str, list[str]] = field(default_factory=dict)
 
@@ -42,7 +41,6 @@ class Declarations:
             merged.kinds |= declared.kinds
             if details is None:
                 raise ClusterError(f"group {group} runs a release that is too old; upgrade it first")
-            merged.has_payment_stamps &= details.has_payment_stamps
             merged.instance_kinds.update(details.instance_kinds)
             merged.maps_with_floors |= details.maps_with_floors
             merged.user_kinds.add(details.user)

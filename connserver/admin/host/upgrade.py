@@ -29,7 +29,6 @@ from connserver.admin.host.service import install, system_unit, user_unit
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
 from connserver.admin.host.tasks import HostTask, TaskCancelled, follow_task, run_detached
 from connserver.admin.host.upgrade_turn import WAITING, take_turn
-from connserver.admin.ledger import await_recording
 from connserver.admin.operations import Effect, Progress, ignore, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
@@ -166,8 +165,6 @@ def upgrade_host(
     level = status.level
     if finish:
         level = admin.call(FinishUpgrade()).level
-    if level > status.level:
-        await_recording(admin)
     return UpgradeResult(release(), plan.nodes if plan.restart else [], other_versions(status), level)
 
 

@@ -90,8 +90,6 @@ class PastAdmin(Admin):
             declared=self._masking.declared,
             sensitive=self._masking.sensitive,
             renamed=self._outline.renamed,
-            follows_entities=False,
-            has_undo_transactions=False,
             has_payment_stamps=False,
             instance_kinds=[],
             maps_with_floors={},

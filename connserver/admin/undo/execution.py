@@ -65,8 +65,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
             replace(step, oid=history.body_of(step.entity)) if step.entity else step
             for step in map(reversal_of, plan.objects)
         ]
-        if history.declarations.has_payment_stamps:
-            steps = [_with_payment_stamp(history, step) for step in steps]
+        steps = [_with_payment_stamp(history, step) for step in steps]
     # An entity's timers are taken before it is removed, and given after it is restored.
     steps.sort(key=lambda step: (step.oid, step.kind != TIMER))
     reversals = _checked_reversals(steps)

@@ -68,7 +68,7 @@ class ReplayStatus(AdminRecord):
     done: int
     unapplied: int
     is_enabled: bool
-    """False until the group has heard that an upgrade is finished."""
+    """Always True. The commands of release 0.8.0 require it."""
 
 
 class GetReplayStatus(Request[ReplayStatus]):

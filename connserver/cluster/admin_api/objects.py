@@ -209,10 +209,6 @@ class KindDetails(AdminRecord):
     declared: dict[str, list[str]]
     """The names of each kind's fields."""
     sensitive: dict[str, list[str]]
-    follows_entities: bool = fallback(False)
-    """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
-    has_undo_transactions: bool = fallback(False)
-    """Whether the workers support `BeginUndo` and `Caller.source`. The commands of 0.7.0 ask."""
     instance_kinds: list[str] = fallback([])
     """The kinds of the class `Instance`."""
     maps_with_floors: dict[str, list[str]] = fallback({})
@@ -222,7 +218,7 @@ class KindDetails(AdminRecord):
     states: list[str] = fallback([])
     """The states of the game and of its worlds, as KIND:NAME."""
     has_payment_stamps: bool = fallback(False)
-    """Whether the cluster is at `FeatureLevel.RESTORES`, which `ObjectReversal.payment_stamp` needs."""
+    """Whether the workers support `ObjectReversal.payment_stamp`. The commands of 0.8.0 ask."""
 
 
 class DeclaredKinds(AdminRecord):

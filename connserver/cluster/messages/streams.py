@@ -86,10 +86,10 @@ class OutputKind(IntEnum):
     """
     ARRIVED = 11
     """This LOGIN has taken over its user's earlier place in the waiting line. The gateway resends it with the
-    body's `arrived`. From `FeatureLevel.RESTORES` on.
+    body's `arrived`.
     """
     DATAGRAM = 12
-    """An event that the gateway drops for a slow client. From `FeatureLevel.RESTORES` on."""
+    """An event that the gateway drops for a slow client."""
 
 
 UNLOGGED_OUTPUTS: Final = frozenset(

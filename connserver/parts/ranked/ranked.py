@@ -172,9 +172,6 @@ class Ranked(Part):
             self._declare_rematch()
         if match_by is not None:
             plugin.user_callbacks.append(match_by)
-            plugin.level_10_features.append(f"{name} has `match_by`")
-        if max_gap is not None:
-            plugin.level_10_features.append(f"{name} has `max_gap`")
 
     # --- for the game ---
 

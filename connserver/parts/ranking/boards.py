@@ -25,7 +25,6 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NotRequired, Protocol, TypedDict
 
 from connserver import Context, Plugin, Ref, Refused, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import LeaderboardRow, window_around
@@ -226,10 +225,6 @@ class Boards(Part):
         """Erase a player from a board that is older than the season `before`, because its prizes wait."""
         if 0 < me.season < before:
             self.drop(ctx, me, UNKNOWN_EPOCH, [0, 0.0, player], scan=LARGEST_INTEGER, erase=True)
-
-    def may_be_overdue(self, ctx: Context) -> bool:
-        """Whether an erasure must look for boards that have outlasted the following season."""
-        return self.awaits_scores and ctx.level >= FeatureLevel.RESTORES
 
     def _remove_row(self, ctx: Context, board: Board, key: Key) -> bool:
         """Remove or cancel a row, and return whether it was there."""

@@ -479,7 +479,7 @@ class Ranking(Part):
     def _erase_standing(self, ctx: Context, standing: _Standing) -> None:
         for season in self._stored_seasons(ctx):
             self._drop_row(ctx, standing, season, erase=True)
-        if standing.season and self._boards.may_be_overdue(ctx):
+        if standing.season and self._boards.awaits_scores:
             oldest = self._boards.season(ctx, previous=True)
             ctx.each(self._boards.Board, self._boards.erase_if_overdue, player=standing.named, before=oldest)
         for prize_id in standing.prizes:

@@ -239,7 +239,7 @@ class HttpRequests:
         elif KEY_HEADER in http_call.headers:
             selection = {"header": http_call.headers[KEY_HEADER]}
         if "key" in selection:
-            is_recorded = route is not None and not route.runs_on_user and core.ledger.is_enabled
+            is_recorded = route is not None and not route.runs_on_user
             key = Key(f"key {selection['key']}", IN_LEDGER_S if is_recorded else PLUGIN_KEY_RETENTION_S)
         elif "header" in selection:
             key = Key(f"header {selection['header']}", HEADER_KEY_RETENTION_S, _content_of(http_call))

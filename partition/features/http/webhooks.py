@@ -126,7 +126,7 @@ class Webhooks:
         if not arrival.sent.verified:
             return
         _log_failure(arrival, error)
-        if not (arrival.route.run.payment and self._ledger.is_enabled):
+        if not arrival.route.run.payment:
             self._list_as_discarded(arrival, error)
             return
         # The scope is another one, so that this entry is never taken for the answer of a route without `me`.

@@ -7,7 +7,6 @@ from math import inf, nextafter
 from typing import ClassVar, Final
 
 from connserver.cluster.admin_api.objects import ParkedCall
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
@@ -68,11 +67,6 @@ class Ledger:
             self._index(oid, entry)
         if self._store.count(EXPIRING):
             self._due = self._objects.turn.now + FIRST_SCAN_S
-
-    @property
-    def is_enabled(self) -> bool:
-        """False during an upgrade, because the previous release would neither read nor blank entries."""
-        return self._dispatcher.level >= FeatureLevel.RESTORES
 
     def next_time(self, former: Entry | None = None) -> float:
         """Return the time for a new entry. It ascends even within a turn, or if the clock is set back."""

@@ -80,15 +80,12 @@ class Recording:
 
     def _place(self, partition: int, entry: Entry) -> None:
         """Send an entry to the group of `partition`. It gets its `key` and `at` on the way."""
-        if self._ledger.is_enabled:
-            slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
-            self._ledger.place(slot, replace(entry, at=self._ledger.next_time()))
+        slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
+        self._ledger.place(slot, replace(entry, at=self._ledger.next_time()))
 
     def _add(self, partition: int, entry: Entry) -> None:
         """Store an entry in this group as applied, and fill in its `key` and `at`."""
         ledger = self._ledger
-        if not ledger.is_enabled:
-            return
         slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
         oid, former = ledger.find(slot)
         if former is not None and entry.is_payment:

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
@@ -62,8 +61,6 @@ class Rewrites:
         return max(self._count() - self._skipped, 0)
 
     def _count(self) -> int:
-        if self._core.dispatcher.level < FeatureLevel.RESTORES:
-            return 0  # release 0.7.0 would roll forward without the remainders
         return sum(self._store.count(kind.name, schema) for kind in self._kinds for schema in kind.undone)
 
     def next_due(self) -> float:

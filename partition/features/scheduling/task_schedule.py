@@ -51,11 +51,6 @@ class TaskSchedule:
         for name, every in tasks.items():
             self._room_ticks.setdefault(every.method.room, []).append(self._timings[name])
 
-    def restart(self) -> None:
-        """Make every task due at once, as on a new primary."""
-        for timing in self._timings.values():
-            timing.due = 0.0
-
     def take_due(self, now: float, busy: Container[str] = ()) -> list[tuple[str, list[int], float]]:
         """Reschedule the tasks that are due, and return them: (name, partitions, seconds since the last run).
 

@@ -8,7 +8,6 @@ from typing import ClassVar, Final, cast
 
 from msgspec import Struct, field
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_GROUP, SEARCHES_PER_USER
 from connserver.protocol.ids import PARTITIONS, object_id, partition_of
@@ -134,12 +133,8 @@ class Searches:
         except ClientError as error:
             self._finish(oid, None, Refusal.of(error))
             return
-        # After a failover, a primary of the previous release would take a share for a whole page.
-        asks_for_shares = (
-            self._core.dispatcher.level >= FeatureLevel.RESTORES and not progress.wants_whole_pages
-        )
         for first, last in progress.missing.items():
-            share = _likely_share(search.limit, last - first + 1) if asks_for_shares else 0
+            share = 0 if progress.wants_whole_pages else _likely_share(search.limit, last - first + 1)
             question = SearchPartitions(
                 origin=oid, search=search, caller=caller, first=first, last=last, share=share
             )

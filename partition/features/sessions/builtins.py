@@ -11,7 +11,6 @@ from typing import Any, TypedDict
 
 from msgspec import Struct
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import (
     KEY_CHARS,
@@ -33,7 +32,6 @@ from connserver.protocol.names import BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, comp
 from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room, resolve_watch_room
 from partition.declared.plugin_table import PLAIN, PluginTable
 from partition.features.core import Core
-from partition.features.rooms.watches import not_allowed
 from partition.features.sessions.auth.access import veto_of
 from partition.features.sessions.services import SessionServices
 from partition.features.sessions.session import Session, caller_of_session
@@ -192,8 +190,6 @@ def room_join(
     room = _room(session, fields)
     if is_watch_room(room):
         room = resolve_watch_room(room, services.core.plugins.watch_aliases)
-        if services.core.dispatcher.level < FeatureLevel.RESTORES:
-            raise not_allowed()  # release 0.7.0 would open a plain room
     # A plain room has no declared kind. Any other passes unknown fields to its `on_join`.
     is_plain = services.core.plugins.room_kind(room) is PLAIN
     world = services.core.plugins.worlds.get(room)

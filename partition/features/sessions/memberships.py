@@ -14,7 +14,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import MATCHES_PER_USER, ROOM_NAME_CHARS
 from connserver.protocol.model import Message, unpack
@@ -384,8 +383,6 @@ class Memberships:
     def _resume(self, session: Session, room: str, seq: int | None, profile: Message | None = None) -> None:
         if self._notify_world(session, room):
             return
-        if is_watch_room(room) and self._outcomes.dispatcher.level < FeatureLevel.RESTORES:
-            return  # release 0.7.0 has taken it for a plain room, and would open that in the wrong group
         session.view_source = ""  # this carries a view, which can cross a newer one that the room has set
         resume = Resume(
             room=room,

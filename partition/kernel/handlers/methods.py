@@ -51,8 +51,8 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     """For a method of a class: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """Except in rooms: the name of the method that `function` calls."""
-    level: int = 0
-    """The feature level from which all workers know it, so that stored work can name it."""
+    yields_name: bool = False
+    """Whether another method with the same stored name or function takes precedence."""
     callee: Method | None = None
     """For a forwarder: the method that it calls; see `partition.loading.object_methods`."""
 

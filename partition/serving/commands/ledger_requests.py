@@ -102,7 +102,7 @@ def _get_status(request: ledger.GetReplayStatus, group: Group, now: float) -> le
         total=progress.total,
         done=progress.done,
         unapplied=group.store.count(OPEN),
-        is_enabled=group.core.ledger.is_enabled,
+        is_enabled=True,
     )
 
 

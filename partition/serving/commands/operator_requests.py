@@ -18,7 +18,6 @@ from connserver.cluster.admin_api import objects, players, plugins, recovery, st
 from connserver.cluster.admin_api.base import Empty, Request
 from connserver.cluster.admin_api.server import Arguments, Handlers, parse_request
 from connserver.cluster.admin_api.worlds import AreaLayout, BodyPositions, DescribeArea, LocateBodies
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminRequest
 from connserver.errors import ClientError, ClusterError, PluginLoadError, Unsupported
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
@@ -235,10 +234,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         states=[f"{table.renamed_kinds.current(each.kind.name)}:{each.name}" for each in table.all_states],
-        has_payment_stamps=group.dispatcher.level >= FeatureLevel.RESTORES,
-        # The commands of release 0.7.0 take these two for False if they are missing.
-        follows_entities=True,
-        has_undo_transactions=True,
+        has_payment_stamps=True,
         instance_kinds=[
             each.kind.name for world in table.worlds.values() for each in world.instances.values()
         ],

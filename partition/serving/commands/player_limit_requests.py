@@ -6,13 +6,10 @@ from typing import Final
 
 from connserver.cluster.admin_api.base import Empty, Handler
 from connserver.cluster.admin_api.players import GetOccupancy, LimitPlayers, Occupancy
-from connserver.cluster.feature_levels import FeatureLevel
 from partition.group import Group
 
 
 def _limit_players(request: LimitPlayers, group: Group, now: float) -> Empty:
-    if group.dispatcher.level < FeatureLevel.RESTORES:
-        raise ValueError("a limit can be set when the upgrade is finished: run `cs-cluster upgrade --finish`")
     if group.group != 0:
         raise ValueError("group 0 keeps the limit on players; send the request there")
     with group.event(now):

@@ -46,7 +46,7 @@ def conflicts(old: Declared, new: Declared, *, is_strict: bool) -> Iterator[Conf
             yield Conflict(
                 schema,
                 f"{subject} has another migration than in the version that was rolled back, whose values are "
-                "still in {}. To prevent that, finish any upgrade of ConnServer, let moving entities arrive, "
+                "still in {}. To prevent that, let moving entities arrive, "
                 "and try again. If objects remain, write or delete them, or keep the former migration and "
                 "correct it in a new schema.",
             )

@@ -13,7 +13,6 @@ from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.host.database import existing_database, require_current
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import FeatureLevel, stored_feature_level
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError
 from connserver.storage.increment_file import Position
@@ -35,20 +34,14 @@ class ContinuousBackup:
         self._admin = Admin(config, self._locations, lazy=True)
         self._lock = threading.Lock()
         self._last: Step | None = None
-        self._is_upgraded = False
         self._commits: dict[int, int] = {}
         self._archived: dict[int, int] = {}
         """The progress of each group at the previous run."""
 
     @property
     def is_enabled(self) -> bool:
-        """False until an upgrade is finished, because the workers of release 0.7.0 keep no change log."""
-        if not self._config.backup.continuous:
-            return False
-        if not self._is_upgraded:
-            folders = [self._locations.node_dir(node.name) for node in self._config.host_nodes]
-            self._is_upgraded = (stored_feature_level(folders) or 0) >= FeatureLevel.RESTORES
-        return self._is_upgraded
+        """Whether the settings ask for continuous backups."""
+        return self._config.backup.continuous
 
     def run(self, now: float) -> None:
         """Write a step if anything has changed."""

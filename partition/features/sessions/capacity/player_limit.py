@@ -37,7 +37,7 @@ TRANSIT_S: Final = 2.0
 
 
 class StoredPlayerLimit(StoredRecord):
-    """The first group's record counts, and the others have copies. From `FeatureLevel.RESTORES`."""
+    """The first group's record counts, and the others have copies."""
 
     KIND: ClassVar[str] = "cs.player_limit"
 

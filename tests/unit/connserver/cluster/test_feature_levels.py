@@ -9,6 +9,7 @@ from tests.support.commits import RELEASE_COMMITS, ROOT
 
 PACKAGES = ("connserver", "gateway", "gossip", "partition")
 READERS_OF_STORED_LEVELS = {
+    "connserver/admin/restore/contents.py": {"RESTORES"},
     "connserver/cluster/feature_levels.py": {"FIRST", "RECONFIGURATION", OLDEST.name},
     "connserver/parts/lost_timers.py": {"RETRIES"},
     "gossip/placement/node_folder.py": {"FIRST"},

@@ -4,11 +4,11 @@
 
 import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Ref, Refused, RoomObject, method, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Invitations, RoomList
 from connserver.parts.invitations import ALPHABET
 from partition.testing import TestWorld
@@ -204,16 +204,16 @@ def test_in_the_new_edition_the_name_does_not_replace_the_code(fields: dict[str,
 
 
 @pytest.mark.parametrize(("password", "options"), [("rum", {}), ("", {"edition": 2027})])
-def test_an_older_room_becomes_private_when_the_upgrade_is_finished(password: str, options: dict) -> None:
+def test_an_older_room_becomes_private_when_it_is_loaded(password: str, options: dict) -> None:
     world = game_with_browsers(**options)
-    world._cluster.set_level(FeatureLevel.UPDATES)
+    world.advance(1)
     ann = world.login("ann")
     bob = world.login("bob")
-    opened = ann.call("friends.open", password=password)
+    with patch.multiple("connserver.parts.invitations", PRIVATE_PREFIX="", LOCKED_PREFIX=""):  # as in 0.7.0
+        opened = ann.call("friends.open", password=password)
     room = opened["room"]
-    world.advance(1)
     assert bob.call("duel.browse")["items"] == [room]
-    world._cluster.set_level(FeatureLevel.RESTORES)
+    world.restart(seconds=1)
     world.advance(1)
     assert bob.call("room.join", room=room)["code"] == "private"
     world.restart(1)
@@ -226,14 +226,3 @@ def test_an_older_room_becomes_private_when_the_upgrade_is_finished(password: st
     ann.call("logout")
     assert world.login("ann").join(room) == room
     assert not world.incidents
-
-
-def test_a_room_from_an_unfinished_upgrade_keeps_admitting_its_guests() -> None:
-    world = game_with_browsers()
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    opened = world.login("ann").call("friends.open")
-    bob = world.login("bob")
-    room = bob.call("friends.enter", invitation=opened["invitation"])["room"]
-    assert "cs.private" not in room
-    world._cluster.set_level(FeatureLevel.RESTORES)
-    assert bob.join(room) == room

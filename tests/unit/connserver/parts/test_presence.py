@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import STALLED_LOAN_S
 from connserver.parts import Blocks, Presence, presence
 from partition.testing import TestWorld
@@ -203,22 +202,6 @@ def test_statuses_converge_whatever_overtakes_a_failed_step(world: TestWorld, st
         for client, other in (pair, pair[::-1]):
             assert not online[client] or friends(client) == {other.user: online[other]}
         assert not world.all("friends-roll-call")
-
-
-def test_a_group_that_learns_late_of_a_finished_upgrade_still_gets_the_status(world: TestWorld) -> None:
-    ann, bob = befriended(world)
-    world.drop(ann)
-    world.drop(bob)
-    world._cluster.groups[ann.group].dispatcher.level = FeatureLevel.UPDATES
-    world.resume(ann)
-    assert friends(ann) == {bob.user: False}
-
-
-def test_offline_friends_are_told_during_an_upgrade(world: TestWorld) -> None:
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    for client in befriended(world):
-        client.call("logout")
-    assert [each["friends"][0]["online"] for each in world.all("friends-list").values()] == [False, False]
 
 
 def requests(client: Client) -> list[str]:

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Relay
 from connserver.parts.relay import HOST_ANSWER_S, MAX_DATAGRAM_BYTES
 from connserver.testing import Client, TestWorld
@@ -172,11 +171,3 @@ def test_matchmaking_avoids_a_host_that_is_offline_or_frozen(match: Match) -> No
     assert not match.is_found()
     match.host.call("relay.admit", room=match.room)
     assert match.is_found()
-
-
-def test_no_match_begins_while_gateways_of_the_previous_release_may_run() -> None:
-    plugin = Plugin("game", "1")
-    Relay(plugin, "relay")
-    world = TestWorld([plugin])
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    assert world.login("ann").call("relay.open")["code"] == "upgrading"

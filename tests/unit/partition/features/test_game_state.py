@@ -7,7 +7,6 @@ import msgpack
 import pytest
 
 from connserver import GameState, Object, Plugin, shared, transient
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import GAME_STATE_BYTES, GAME_STATE_DELAY_S, STALLED_LOAN_S
 from connserver.testing import TestWorld
@@ -243,13 +242,6 @@ def test_merged_changes_survive(crowded, event):
     world.advance(GAME_STATE_DELAY_S)
     assert are_current(world, clients)
     world.check()
-
-
-def test_nothing_is_merged_during_an_upgrade(crowded):
-    world, clients = crowded
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    world.put(LIVE, price=4)
-    assert are_current(world, clients)
 
 
 @pytest.mark.filterwarnings("ignore")

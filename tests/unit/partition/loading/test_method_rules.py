@@ -2,12 +2,10 @@
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.game_types.description import _Reader
 from connserver.errors import PluginLoadError, PluginWarning
 from connserver.testing import TestWorld
 from partition.loading.assembly import assemble
-from partition.versions.dry_load import needed_features
 from tests.support.clans import clans
 from tests.support.docs import python_blocks
 
@@ -61,12 +59,6 @@ def test_a_timer_refuses_the_method_of_another_object():
     assert "a timer runs on its own object" in world.incidents[reply["incident"]]
 
 
-def test_no_timer_names_a_method_that_the_previous_release_lacks():
-    world, ann = settle()
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    assert "upgrade --finish" in world.incidents[ann.call("town.build", at="village:a")["incident"]]
-
-
 @pytest.mark.parametrize(
     "declaration",
     [
@@ -112,11 +104,6 @@ def test_a_pending_timer_follows_its_function_into_the_class():
     world.use([clans(VILLAGES + 'plugin.migrate(methods={"finish": "village.finish"})')])
     world.advance(1.5)
     assert world.fields("village:a")["level"] == 1
-
-
-def test_the_options_that_the_previous_release_lacks_need_a_finished_upgrade():
-    table = assemble([clans("", ('"clan.donate"', '"clan.donate", payment=True'))])
-    assert needed_features(table)["game"][0] == FeatureLevel.RESTORES
 
 
 # --- the caller ---

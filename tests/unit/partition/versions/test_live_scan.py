@@ -7,9 +7,10 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from connserver.cluster.admin_api.plugins import ALL_HARM, STILL_CHECKING
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.config import load_cluster
 from connserver.errors import ClusterError, DeliversAgain
@@ -17,6 +18,7 @@ from connserver.plugin.package import pack
 from connserver.testing import TestWorld
 from partition.process import polled_command
 from partition.process.plugin_commands import PluginCommands
+from partition.versions.dry_run import DryRun
 from partition.versions.version_manager import new_version_manager
 from tests.support.plugin_folders import plugin_folder
 
@@ -149,12 +151,14 @@ def test_going_back_reverses_a_migration(worker, back):
     assert worker.world.fields(worker.ann)["ore"] == "gold"
 
 
-def test_a_new_option_waits_for_the_end_of_an_upgrade(worker):
-    code = GAME + "@plugin.kind('clan', reuse_names=False)\nclass Clan(Object): ...\n"
-    worker.world._cluster.set_level(FeatureLevel.UPDATES)
+def test_a_new_option_waits_for_the_end_of_an_upgrade(worker, monkeypatch):
+    load = DryRun.load
+    features = {"mine": (KNOWN, "it has a new option")}
+    monkeypatch.setattr(DryRun, "load", lambda *arguments: replace(load(*arguments), features=features))
+    code = RENAMED
+    worker.world._cluster.set_level(OLDEST)
     assert "upgrade --finish" in worker.ask(CHECK, code).error
-    assert not worker.ask(CHECK, RENAMED).error
-    worker.world._cluster.set_level(FeatureLevel.RESTORES)
+    worker.world._cluster.set_level(KNOWN)
     assert not worker.ask(CHECK, code).error
 
 

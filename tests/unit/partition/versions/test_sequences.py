@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
 from connserver.protocol.ids import parse_oid
 from connserver.testing import TestWorld
+from partition.features.scheduling.rewrites import Rewrites
 from partition.loading.assembly import assemble
 from partition.testing.updates import Update
 from tests.support.updates import refusal, update, version
@@ -101,14 +103,13 @@ def test_the_next_primary_finishes_a_rewrite():
     assert twins.values() == [5, 5]
 
 
-def test_a_rollback_of_the_previous_release_is_finished_with_the_upgrade():
+def test_a_rollback_that_has_rewritten_nothing_is_finished_later():
     twins = Twins(gold=5)
-    twins.group.set_level(FeatureLevel.UPDATES)
-    twins.update(FAULTY)
-    twins.roll_back()
-    twins.world.advance(2)
-    assert "finish any upgrade" in refusal(twins.world, CENTS)
-    twins.group.set_level(FeatureLevel.RESTORES)
+    with patch.object(Rewrites, "_count", return_value=0):  # as before feature level 10
+        twins.update(FAULTY)
+        twins.roll_back()
+        twins.world.advance(2)
+        assert "rolled back" in refusal(twins.world, CENTS)
     twins.update(CENTS)
     assert twins.values() == [500, 500]
 

@@ -7,10 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object
-from connserver.cluster.feature_levels import FeatureLevel
-from partition.loading.assembly import assemble
 from partition.testing import Client, TestWorld
-from partition.versions.dry_load import needed_features
 from tests.support.docs import python_blocks
 from tests.unit.connserver.parts.ranked.game import Game, changes
 
@@ -97,8 +94,3 @@ def test_an_unusable_number_never_reaches_the_queue(value: str) -> None:
 def test_bad_options_are_named(options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=f"`{min(options)}` must be"):
         Game.plugin(**options)
-
-
-@pytest.mark.parametrize("options", [{"match_by": level}, {"max_gap": 0}])
-def test_the_options_wait_for_the_upgrade(options: dict[str, Any]) -> None:
-    assert needed_features(assemble([Game.plugin(**options)]))["game"][0] == FeatureLevel.RESTORES

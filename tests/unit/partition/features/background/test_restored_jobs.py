@@ -3,11 +3,12 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from connserver import Context, Object, Plugin, Result, method
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.testing import Client, TestWorld
 from connserver.world import Avatar, TileMap, World
+from partition.kernel.timers import Timers
 
 plugin = Plugin("game", "1.0")
 land = World(plugin, "land", TileMap.empty(128, 32), zone_size=32, sight=8)
@@ -73,12 +74,11 @@ class Hero(Avatar):
         ctx.background(pay, to="ann")
 
 
-def backup(handler: str = "", level: int = KNOWN, **options: Any) -> tuple[TestWorld, Client]:
+def backup(handler: str = "", **options: Any) -> tuple[TestWorld, Client]:
     """Every call with the same arguments builds the same state."""
     world = TestWorld([plugin])
     ann = world.login("ann")
     world.login("bob")
-    world._cluster.set_level(level)
     if handler:
         assert ann.call("game.set", handler=handler, options={"after_s": 10, **options})["status"] == 0
     return world, ann
@@ -101,16 +101,21 @@ def restore(world: TestWorld, late_s: float = 13) -> TestWorld:
     return world
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.UPDATES, KNOWN])
+@pytest.mark.parametrize("has_ancestry", [False, True])
 @pytest.mark.parametrize(
     ("handler", "options", "jobs"), [("award", {}, 2), ("award", {"other": True}, 2), ("delegate", {}, 26)]
 )
-def test_restored_jobs_keep_their_ids(handler: str, options: dict[str, Any], jobs: int, level: int) -> None:
+def test_restored_jobs_keep_their_ids(
+    handler: str, options: dict[str, Any], jobs: int, has_ancestry: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_ancestry:  # like timers from before feature level 10
+        put = Timers._put
+        monkeypatch.setattr(Timers, "_put", lambda timers, timer: put(timers, replace(timer, ancestry=0)))
     if options:
         options = {"other": backup()[0].login("bob").oid}
-    first = jobs_of(backup(handler, level, **options)[0], 15)
+    first = jobs_of(backup(handler, **options)[0], 15)
     assert len(first) == jobs
-    assert jobs_of(restore(backup(handler, level, **options)[0]), 5) == first
+    assert jobs_of(restore(backup(handler, **options)[0]), 5) == first
 
 
 def test_another_winner_gets_another_id_and_shifts_no_others() -> None:

@@ -1,6 +1,7 @@
 """A signed webhook is credited once or listed, and the ledger keeps neither secrets nor erased players."""
 
 import json
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from connserver.cluster.admin_api.ledger import AssignPayment, ListLedger
 from connserver.cluster.admin_api.objects import AbandonJob, RetryCall
 from connserver.cluster.admin_api.players import EraseUser
-from connserver.cluster.feature_levels import FeatureLevel
+from partition.features.http import requests
 from tests.unit.partition.features.ledger.game import DAY_S, SECRET, Shop
 
 
@@ -25,10 +26,12 @@ def test_a_key_outlasts_its_request() -> None:
 
 def test_keys_from_before_the_upgrade_still_count() -> None:
     shop = Shop()
-    shop.cluster.set_level(FeatureLevel.UPDATES)
-    assert (shop.pay("p1"), shop.pay("p2", "nobody")) == (200, 404)
-    assert not shop.entries() and len(shop.world.discarded) == 1
-    shop.cluster.set_level(FeatureLevel.RESTORES)
+    with (
+        patch.object(requests, "IN_LEDGER_S", requests.PLUGIN_KEY_RETENTION_S),
+        patch.object(requests.Key, "is_in_ledger", False),
+    ):
+        assert shop.pay("p1") == 200
+    assert not shop.entries()
     assert shop.pay("p1") == 200
     assert shop.orders() == ["p1"]
 

@@ -7,14 +7,12 @@ from unittest.mock import MagicMock
 import pytest
 
 from connserver import Context, GameState, Member, Plugin, Refused, RoomObject, every, method, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.parts import Chat, Invitations, Ranked, RankedMatch, Rounds
 from connserver.testing import TestWorld
 from partition.features.sessions.auth import gate
 from partition.messages import receivers
 from partition.messages.decoding import Known
-from partition.versions.dry_load import needed_features
 
 TURN_S = 40
 CLOSED_S = 200
@@ -480,4 +478,3 @@ def test_the_last_player_to_get_ready_learns_of_the_drain(world):
 
 def test_a_gate_knows_the_kind_of_room_that_is_joined(world):
     assert world.login("ann").call("room.join", room="vault:1")["code"] == "locked"
-    assert needed_features(world._cluster.plugins)["game"][0] == FeatureLevel.RESTORES

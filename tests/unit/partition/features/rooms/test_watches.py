@@ -9,7 +9,6 @@ import pytest
 from connserver import Context, GameState, Object, Plugin, Refused, shared
 from connserver.admin.objects import delete_object
 from connserver.admin.rooms import close_room
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError, PluginWarning
 from connserver.protocol.ids import format_oid, named_id
 from connserver.testing import TestWorld
@@ -273,12 +272,6 @@ def test_only_a_user_with_access_learns_that_an_object_is_full(scene: Scene) -> 
         assert refusal(scene.world.login("sam", roles=["staff"]), OAK_ID)["code"] == "full"
         assert refusal(scene.world.login("eve"), OAK) == NOT_ALLOWED
         scene.ann.watch(OAK)
-
-
-def test_nothing_is_sent_to_a_group_that_may_run_the_previous_release(scene: Scene) -> None:
-    scene.world._cluster.groups[scene.ann.group].set_level(FeatureLevel.UPDATES)
-    with scene.world.hold():
-        assert refusal(scene.ann, OAK_ID) == NOT_ALLOWED
 
 
 # --- the end ---

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_COLLECTION_ITEMS, SEARCH_OPERANDS
 from connserver.protocol.titles import words_of
@@ -15,7 +14,6 @@ from partition.loading.assembly import assemble
 from partition.objects.search import sorted_keys
 from partition.objects.search.search_index import SearchIndex
 from partition.testing import TestWorld
-from partition.versions.dry_load import needed_features
 
 WORDS = ["Night", "night", "OWLS", "Owl", "nine"]
 TAGS = ["pvp", "pve", "PvP", "eu", ""]
@@ -254,13 +252,3 @@ def test_a_group_with_another_index_fails_the_search(search, where):
     ann = world.login("ann")
     world._cluster.groups[1 - ann.group].use(assemble([game(search)]))
     assert ann.call("clans.search", where=where)["code"] == "search_unavailable"
-
-
-def test_what_the_previous_release_would_ignore_waits_for_the_upgrade():
-    world = TestWorld([game(["level"])])
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    ann = world.login("ann")
-    assert ann.call("clans.search", where={"level": 1})["items"] == []
-    assert ann.call("clans.search", where={"level !=": 1})["code"] == "upgrading"
-    for path in ("tags", "tags.count", "title.words"):
-        assert needed_features(assemble([game([path])]))["game"][0] == FeatureLevel.RESTORES

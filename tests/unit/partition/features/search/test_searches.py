@@ -22,7 +22,6 @@ from connserver import (
     sensitive,
     transient,
 )
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_USER
 from partition.features.host import NO_HOST
@@ -172,11 +171,9 @@ def shows_for_a_page(world, client):
     return sum(group.dispatcher.runs for group in world._cluster.groups) - before - 1
 
 
-def test_groups_show_only_their_share_once_the_upgrade_is_finished():
+def test_groups_show_only_their_share():
     world, ann = market(lambda price: price * 8_192)
     assert shows_for_a_page(world, ann) == 8 * 7
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    assert shows_for_a_page(world, ann) == 8 * 20
 
 
 @pytest.mark.parametrize("run", [7, 8, 19, 21, 160])

@@ -5,7 +5,6 @@ from contextlib import suppress
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Accounts, Product, Profiles, Purchases, Ranked
 from connserver.testing import FakeStore, TestWorld
 
@@ -124,8 +123,3 @@ def test_a_reading_that_fails_gives_no_answer(game):
     game.world.advance(4)
     assert reply()["code"] == "busy"
     assert game.call("build")["status"] == 0
-
-
-def test_readings_need_a_finished_upgrade(game):
-    game.world._cluster.set_level(FeatureLevel.UPDATES)
-    assert "upgrade is finished" in game.world.incidents[game.call("build")["incident"]]

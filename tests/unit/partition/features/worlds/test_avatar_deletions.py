@@ -6,7 +6,6 @@ import pytest
 
 from connserver import ClientError, Context, Object, Plugin, Refused, method
 from connserver.admin.calls import abandon_job
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.testing import Client, TestWorld
 from connserver.world import Avatar, TileMap, World, own
 from partition.kernel.handlers.deadline import HandlerTimeout
@@ -44,6 +43,10 @@ class Hero(Avatar):
     def set_timers_of_0_7_0(self, ctx: Context) -> None:
         ctx.timer("cs-delete").set("game.hero.on_delete", after_s=0)
         ctx.timer("cs-remove").set("game.hero._remove", after_s=0.01)
+
+    @method("land.old_deletion")
+    def delete_like_0_7_0(self, ctx: Context) -> None:
+        ctx.call(self, "game.hero._cs_delete")
 
     def on_delete(self, ctx: Context) -> None:
         ctx.call(ctx.objects.named(Vault, "vault"), deposit, gold=self.gold)
@@ -146,10 +149,9 @@ def test_other_stored_calls_of_the_hook_do_not_remove_the_avatar_themselves(name
 
 
 @pytest.mark.parametrize("error", [None, RuntimeError("a bug")])
-def test_an_unfinished_upgrade_deletes_the_avatar_at_once(error: Exception | None) -> None:
+def test_a_deletion_that_0_7_0_has_stored_removes_the_avatar_at_once(error: Exception | None) -> None:
     world, ann = start(error)
-    world._cluster.set_level(FeatureLevel.UPDATES)
-    ann.start("game.erase")
+    ann.world("land").call("land.old_deletion")
     world.advance(1)
     assert not world.all("hero")
     assert (inherited(world), len(world.discarded)) == ((0, 1) if error else (100, 0))

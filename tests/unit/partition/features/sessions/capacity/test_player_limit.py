@@ -326,10 +326,3 @@ def test_late_and_lost_messages_never_admit_too_many(seed):
     game.crowd(12)
     game.wait(3)
     assert len(game.inside) == 12
-
-
-def test_no_limit_is_set_before_the_upgrade_is_finished():
-    game = Game(0, groups=1)
-    game.members[0].set_level(9)
-    with pytest.raises(ValueError, match="upgrade --finish"):
-        game.set_limit(5)
