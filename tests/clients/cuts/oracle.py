@@ -1,0 +1,205 @@
+"""Compares what a library has told the player with what really happened."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from connserver.limits import ROOM_HISTORY
+from tests.clients.cuts.friend import FAREWELL
+from tests.clients.cuts.plan import PLACES, ROOMS
+from tests.clients.cuts.player import Command, Gap, Player, View
+from tests.clients.cuts.truth import Membership, Truth
+
+
+class Fault(NamedTuple):
+    rule: str
+    evidence: object
+
+
+def find_faults(player: Player, truth: Truth, history: int) -> Iterator[Fault]:
+    """Yield what is wrong, provided that nothing is in flight any more."""
+    for report in player.late_reports:
+        yield Fault("a report follows the end of its call or view", report)
+    for command in player.commands:
+        yield from _check_command(command, player, truth)
+    yield from _check_user(player, truth)
+    for place in PLACES:
+        for rule, evidence in _check_place(place, player, truth, history):
+            yield Fault(f"{place}: {rule}", evidence)
+
+
+def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[Fault]:
+    allowed = {"", "session_expired"} if player.expiries else {""}
+    if command.place and command.verb in ("call", "leave"):
+        allowed |= {"forbidden", "not_found"}  # the membership has ended meanwhile
+    if command.verb == "watch" and any(isinstance(version, str) for version in truth.village):
+        allowed.add("refused")
+    if command.verb == "world" and truth.world_removals:
+        allowed.add("forbidden")
+    if command.error not in allowed:
+        yield Fault(f"{command.verb} fails with {command.error}", command)
+    if command.verb != "call":
+        return
+    runs = truth.runs_of(command.tag)
+    if runs not in {"": [1], "session_expired": [0, 1]}.get(command.error, [0]):
+        yield Fault(f"a call that ends with {command.error or 'success'} has run {runs} times", command)
+    if not command.error and command.place != "plain" and command.result != {"tag": command.tag}:
+        yield Fault("a call has a wrong result", command)
+
+
+def _check_user(player: Player, truth: Truth) -> Iterator[Fault]:
+    view = player.views[0]
+    tags = [tag for record in truth.of_kind("user") for tag in record["calls"]]
+    if view.reason:
+        yield Fault("the client has ended", view)
+    if view.state != {"tags": tags}:
+        yield Fault("the user's state differs", (view, tags))
+    positions = [index for index, tag in enumerate(tags) if tag in view.events]
+    holes = sum(later > earlier + 1 for earlier, later in pairwise([-1, *positions, len(tags)]))
+    # Each new login tells the player that the end of the expired session's events is lost.
+    if view.events != [tags[index] for index in positions] or holes > player.expiries:
+        yield Fault("direct events differ", (view, tags))
+
+
+def _check_place(place: str, player: Player, truth: Truth, history: int) -> Iterator[Fault]:
+    views = player.views_of(place)
+    for view in views:
+        if view.is_given_up or view.state is None or (place == "world" and view.reason):
+            continue
+        entries = dict.fromkeys(view.state, True) if place == "world" else view.state.get("slots", {})
+        if view.entries != entries:
+            yield Fault("listeners disagree with the state", view)
+    if place in ROOMS:
+        yield from _check_rooms(views, truth.memberships(place), history)
+    elif place == "plain":
+        yield from _check_plain_room(player, truth, history)
+    elif place == "watch":
+        for view in views:
+            yield from _check_watch(view, truth)
+    else:
+        yield from _check_world(views, player.name, truth)
+
+
+# --- rooms with state ---
+
+
+def _check_rooms(views: list[View], memberships: list[Membership], history: int) -> Iterator[Fault]:
+    """Each view shows one membership. If one of its joins has begun a membership, it is that one."""
+    unseen = list(memberships)
+    for view in views:
+        tickets = [join.tag for join in view.joins if not join.met_leave]
+        begun = [membership for membership in memberships if membership.ticket in tickets]
+        if view.met_expiry:
+            begun = []  # the library has repeated a join, and continues the view with the new membership
+        if len(begun) > 1:
+            yield Fault("a join has run twice, or one view spans two memberships", (view, begun))
+            continue
+        verdicts = [(list(_compare(view, each, history)), each) for each in begun or unseen]
+        if not verdicts:
+            yield Fault("a view has no membership", view)
+            continue
+        rules, membership = min(verdicts, key=lambda verdict: len(verdict[0]))
+        yield from (Fault(rule, (view, membership)) for rule in rules)
+        if membership in unseen and not view.is_given_up:
+            unseen.remove(membership)
+    for membership in unseen:
+        if membership.ticket and not membership.reason:
+            yield Fault("the player holds a seat without a view", membership)
+
+
+def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
+    """Yield the rules that are broken if the view is meant to show this membership."""
+    numbers: list[int] = []
+    for event in view.events:
+        if isinstance(event, Gap):
+            numbers += range(event.first, event.last + 1)
+            if event.cause != "gone" and not (event.cause == "skipped" and view.met_expiry):
+                yield f"a gap has the cause {event.cause}"
+            if event.last > membership.last - ROOM_HISTORY:
+                yield "a gap is reported for events that the room retains"
+        elif event.startswith(membership.room):
+            numbers.append(int(event.partition(":")[2]))
+        elif view.met_expiry:
+            numbers.clear()  # the room has ended, and the new session has joined another of the same name
+        else:
+            yield "an event is from another room"
+    if any(later != earlier + 1 for earlier, later in pairwise(numbers)):
+        yield "events are repeated, swapped or skipped"
+    if numbers and numbers[-1] > membership.last:
+        yield "an event from after the end arrives"
+    first = max(1, membership.first - history)
+    if numbers and numbers[0] < first and not view.met_expiry:
+        yield "an event from before the beginning arrives"
+    is_history_owed = membership.ticket and not view.met_expiry
+    if numbers and numbers[0] > (first if is_history_owed else membership.first):
+        yield "the first events are missing"
+    if view.is_given_up:
+        return
+    if membership.last not in numbers:
+        yield "the last events are missing"
+    if view.state != membership.state:
+        yield "the last state differs"
+    if view.reason != membership.reason:
+        yield f"the view is {view.reason or 'open'}, but the membership is {membership.reason or 'open'}"
+
+
+# --- other places ---
+
+
+def _check_plain_room(player: Player, truth: Truth, history: int) -> Iterator[Fault]:
+    sent = truth.plain_events
+    if sum(view.is_open for view in player.views_of("plain")) != truth.plain_members.count(player.name):
+        yield Fault("client and server disagree on the membership", truth.plain_members)
+    for number, view in player.views.items():
+        if view.place != "plain":
+            continue
+        start = sent.index(view.events[0]) if view.events and view.events[0] in sent else len(sent)
+        end = start + len(view.events)
+        if view.events != sent[start:end]:
+            yield Fault("events are repeated, swapped or skipped", (view, sent))
+        if view.is_given_up:
+            continue
+        if truth.plain_owed.get(number) in sent[:start] or (start and history >= len(sent)):
+            yield Fault("the first events are missing", (view, sent))
+        if view.is_open and end < len(sent):
+            yield Fault("the last events are missing", (view, sent))
+        if view.reason not in ("", "removed"):
+            yield Fault(f"the view is {view.reason}", view)
+        if view.reason and not any(tag.startswith(FAREWELL) for tag in sent[start:end]):
+            yield Fault("the farewell is missing", (view, sent))
+
+
+def _check_watch(view: View, truth: Truth) -> Iterator[Fault]:
+    if view.is_given_up:
+        return
+    evidence = (view, truth.village)
+    if view.state not in truth.village:
+        yield Fault("the state is none that the player may see", evidence)
+        return
+    later = truth.village[truth.village.index(view.state) + 1 :]
+    reasons = [version for version in later if isinstance(version, str)]
+    if view.reason == "lost" and view.met_expiry and reasons:
+        return
+    if view.reason and view.reason not in reasons:
+        yield Fault(f"the reason {view.reason} is untrue", evidence)
+    elif later and later[0] != view.reason:
+        yield Fault("the last state differs", evidence)
+
+
+def _check_world(views: list[View], name: str, truth: Truth) -> Iterator[Fault]:
+    reasons = [view.reason for view in views if view.reason and not view.is_given_up]
+    if set(reasons) - {"removed"} or len(reasons) > truth.world_removals:
+        yield Fault("a view ends for an untrue reason", views)
+    heroes = {hero["name"]: hero for hero in truth.of_kind("hero")}
+    own = heroes.get(name, {})
+    expected = {
+        other: {"name": other, "tag": hero["tag"]}
+        for other, hero in heroes.items()
+        if hero["island"] == own.get("island")
+    }
+    expected.setdefault(name, {}).update(calls=own.get("calls"), speed=4)
+    for view in views:
+        if view.is_open and {fields["name"]: fields for fields in view.state.values()} != expected:
+            yield Fault("the entities differ", (view, expected))

@@ -1,0 +1,61 @@
+"""The cluster that all trials share, and its failures."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.clients.cuts.trace import Trace
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+
+GROUPS = 2
+RESUME_WINDOW_S = 6
+CALM_S = 8
+"""The shortest time between two failures."""
+SETTINGS = f'{PATIENT}durability = "process"\n[auth]\nresume_window_s = {RESUME_WINDOW_S}\n'
+
+
+@contextlib.contextmanager
+def running_cluster() -> Iterator[Cluster]:
+    with new_cluster(groups=GROUPS, plugins=[Path(__file__).with_name("game")], more=SETTINGS) as cluster:
+        yield cluster.up()
+
+
+class Failures:
+    """Kills the primary of each group in turn, and then a gateway. A failure meets all running trials."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.count = 0
+        self.traces: set[Trace] = set()
+        self._cluster = cluster
+        self._is_requested = asyncio.Event()
+
+    def request(self) -> None:
+        """Cause a failure now, unless the last one is recent."""
+        self._is_requested.set()
+
+    async def run(self) -> None:
+        while True:
+            await self._is_requested.wait()
+            name = await asyncio.to_thread(self._kill_next)
+            self.count += 1
+            for trace in self.traces:
+                trace.add("KILLED", name)
+            await asyncio.sleep(CALM_S)
+            await asyncio.to_thread(wait_for, "the cluster's recovery", self._cluster.in_full, 30)
+            self._is_requested.clear()
+
+    def _kill_next(self) -> str:
+        cycle, group = divmod(self.count, GROUPS + 1)
+        processes = self._cluster.named()
+        if group < GROUPS:
+            name = f"w-{self._cluster.primary(group)}-{group}"
+        else:
+            gateways = sorted(name for name in processes if name.startswith("gw"))
+            name = gateways[cycle % len(gateways)]
+        os.kill(processes[name], signal.SIGKILL)
+        return name
