@@ -71,6 +71,13 @@ ROOM_NAMES_BYTES = 65_536
 """Total UTF-8 size of a session's room names, which are rewritten whenever the session changes."""
 ROOM_HISTORY = 256
 """Events that a room keeps for `history` and for resumed sessions."""
+DEPARTURES_PER_SESSION = 64
+"""Ended memberships whose reason a session remembers, in case its client has missed `room.left`."""
+ENDING_EVENT_BYTES = 256 << 10
+"""Size of the last events that are kept when a room closes or removes a member. Older ones become a gap."""
+ENDINGS_BYTES = 8 << 20
+"""Last states and events that a group keeps in memory for members who seemed connected. It stores as much
+again for those who were offline. Beyond this, a returning client gets a gap."""
 ROOM_WHO_PAGE = 256
 """Members in one page of room.who."""
 ROOM_WHO_BYTES = 49_152

@@ -156,7 +156,7 @@ class Group:
             avatar_input=self.worlds.inputs.run,
         )
         self.sync = StateSync(core)
-        self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
+        self.room_services = RoomServices(core, self.input_runs, self.sync, room_idle_s, secret)
         self.people = People(core, self.room_services.members.attendance)
         self.session_services = SessionServices(
             core,
@@ -230,7 +230,7 @@ class Group:
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
-            self.replayer, rooms.watches, sessions.player_limit,
+            self.replayer, rooms.watches, rooms.endings, sessions.player_limit,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
@@ -453,7 +453,7 @@ class Group:
             for session in self.sessions.of_user(user):
                 if session.binding is not None:
                     # Rooms send each member the fields that its new roles may see.
-                    self.session_services.memberships.resume(session, None)
+                    self.session_services.memberships.resumes.update_roles(session)
 
     def kick(self, user: int) -> int:
         """End all sessions of a user; returns how many there were."""

@@ -69,7 +69,7 @@ class FeatureLevel(IntEnum):
     A rollback rewrites objects, and plugins can declare an edition.
     """
     DEPARTURES = 11
-    """The end of a membership is kept for a client that has missed it."""
+    """The end of a membership is kept for a client that has missed it, and room effects keep their order."""
 
 
 KNOWN: Final = max(FeatureLevel)

@@ -148,6 +148,20 @@ class CallRouter:
             else:
                 self._handlers[type(operation)](operation)
 
+    def deliver_early(self, is_urgent: Callable[[Operation], bool]) -> bool:
+        """Execute some of the queued local operations now, in order. They must run no plugin code.
+
+        Returns False if such operations may remain, because they have to go through the outbox.
+        """
+        if not self._outbox.all_received(self._group):
+            return False
+        for operation in list(filter(is_urgent, self._local)):
+            if self._turn.size > TURN_BYTES or not self._outbox.all_received(self._group):
+                return False
+            self._local.remove(operation)
+            self._handlers[type(operation)](operation)
+        return True
+
     def new_turn(self) -> None:
         """Reset the count of local operations, and store the queued ones in the turn that ends."""
         # Work outside any event, such as extending deadlines after a failover, delivers nothing itself.

@@ -28,6 +28,7 @@ from partition.kernel.handlers.ancestry import Descendants
 from partition.kernel.handlers.causes import is_payment
 from partition.kernel.handlers.effects import Background, CallEffect, Outcome
 from partition.kernel.handlers.invocation import Invocation
+from partition.kernel.handlers.room_order import with_room_order
 from partition.kernel.signals import Signal
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
@@ -49,6 +50,8 @@ class Replies(Protocol):
     def reply(
         self, request: PendingRequest, fields: Message, error: ClientError | None = None, *, durable: bool
     ) -> None: ...
+
+    def take_resent(self, request: PendingRequest) -> RequestSource | None: ...
 
     def received(self, request: PendingRequest) -> None: ...
 
@@ -193,7 +196,10 @@ class Outcomes:
         """Execute the effects that a callback has requested."""
         caller = outcome.caller or caller
         descendants = Descendants(outcome.ancestry) if outcome.ancestry else None
-        for effect in outcome.effects:
+        effects = outcome.effects
+        if effects and len(effects) > 1:
+            effects = with_room_order(effects)
+        for effect in effects:
             if descendants is not None:
                 caller = replace(caller, ancestry=descendants.of_effect(effect))
             self._handlers[type(effect)](effect, caller, request)

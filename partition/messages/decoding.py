@@ -59,6 +59,7 @@ from partition.messages.operations import (
     WriteBack,
 )
 from partition.messages.pending_requests import PendingRequest
+from partition.messages.room_operations import Detour, RemoveUser, RepeatJoinReply, SendAfterJoins, StartRoom
 from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
 from partition.messages.slot_operations import PassSlot, SlotGrant, SlotReport
 from partition.messages.world_operations import (
@@ -97,6 +98,7 @@ Known: TypeAlias = (
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
     | PlaceEntry | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
     | SlotReport | SlotGrant | PassSlot
+    | RemoveUser | StartRoom | SendAfterJoins | RepeatJoinReply | Detour
 )  # fmt: skip
 
 

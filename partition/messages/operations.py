@@ -167,12 +167,36 @@ class Leave(Operation, tag="room.leave"):
     question: PendingRequest | None = None
 
 
+class Departure(Record, omit_defaults=True, kw_only=True):
+    """How a membership has ended that its client did not leave; see `sessions.room_resumes`.
+
+    * `number`: that of the membership's last join.
+    * `sent_to`: the connection that `room.left` was last sent to, or (0, 0).
+    * `at`: when that was.
+    * `since`, `history`: as in `Viewer`.
+    * `last`: the `seq` of its last event, or None if the room has not reported it.
+    """
+
+    room: str
+    number: int
+    reason: str
+    sent_to: Binding
+    at: float
+    since: int = 0
+    history: int = 0
+    last: int | None = None
+
+
 class Removed(Operation, tag="room.removed"):
-    """A room has ended a membership. Ignored if the session has joined again since join `number`."""
+    """A room has ended a membership. A later join than `number` is not affected.
+
+    `departure` is None below `FeatureLevel.DEPARTURES`.
+    """
 
     room: str
     session: int
     number: int = 0
+    departure: Departure | None = None
 
 
 class Resume(Operation, tag="room.resume", kw_only=True):
@@ -192,6 +216,12 @@ class Resume(Operation, tag="room.resume", kw_only=True):
     roles: frozenset[str] = frozenset()
     profile: Fields | None = None
     seq: int | None = None
+    has_nothing: bool = False
+    """The client is known to have nothing of the room. SINCE_JOIN alone may be due to a truncated list."""
+    departures: list[Departure] = field(default_factory=list)
+    """The session's ended memberships of this room that the client may have missed, oldest first."""
+    is_member: bool = True
+    """False if there is nothing to resume but `departures`."""
 
 
 class ShowProfile(Operation, tag="room.profile"):

@@ -11,6 +11,7 @@ from partition.messages import operations as op
 from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
+from partition.messages.room_operations import Detour, RemoveUser, RepeatJoinReply, SendAfterJoins, StartRoom
 from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
 from partition.messages.slot_operations import PassSlot, SlotGrant, SlotReport
 
@@ -21,10 +22,13 @@ def receiver_of(operation: op.Operation) -> int | None:
         case (
             op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom() | op.RoomHook()
             | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
+            | RemoveUser() | StartRoom() | SendAfterJoins() | RepeatJoinReply()
         ):  # fmt: skip
             return room_id(operation.room)
         case op.Joined() | op.Removed() | op.SetUserView() | op.Hear() | op.TransactionEnded():
             return operation.session
+        case Detour():
+            return operation.route[0]
         case op.Find() | op.Report():
             return operation.search
         case op.Move() | op.TellUser() | op.InitialStateSent() | op.KickUser() | op.ProfileChanged():

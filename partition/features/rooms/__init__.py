@@ -10,6 +10,8 @@ the same way. A plain room is the built-in kind without an object (`PLAIN` in
   plugins.
 * `hooks` runs `on_leave` and the like, and `overdue_work` delays the end of a room for failed timers.
 * `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
+* `effects` executes what handlers do to rooms, in the order written.
+* `endings` keeps the last state and events of ended memberships, and `replays` sends what was missed.
 * `watches` decides who may watch an ordinary object, as a spectator of a room that shows it.
 * `downtime` measures an outage, and `outages` adds it to the `deadlines` of each room.
 * `pauses` holds matches still during maintenance, and `drains` keeps new ones from starting.

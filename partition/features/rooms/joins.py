@@ -333,8 +333,9 @@ class Joins:
         # The state is sent once per connection (and again when a spectator becomes a member). The history is
         # sent once per membership.
         has_state = former is not None and former.binding == join.binding and former.watches == viewer.watches
-        history = join.history if former is None else 0
-        self._shared.send_initial_state(room, viewer, has_state=has_state, history=history, reply=reply)
+        self._shared.send_initial_state(
+            room, viewer, has_state=has_state, is_first=former is None, reply=reply
+        )
         self._answer(join, body, inside=True)
 
     def _viewer(
@@ -359,8 +360,10 @@ class Joins:
                     view = effect.view
         if follow is not None:
             view = followed_view(self._outcomes.dispatcher.store.live(room.object), follow, view)
-        since = max(0, room.history.last - join.history)
+        history = min(join.history, room.history.last)
+        since = self._seq_at_join(room, join) - history
         if former is not None and former.since is not None:
+            history = former.history
             since = former.since
         return Viewer(
             oid=former.oid if former is not None else 0,
@@ -376,7 +379,16 @@ class Joins:
             lost=join.binding == NOT_CONNECTED and not join.is_bot,
             profile=join.profile,
             follow=follow,
+            history=history,
         )
+
+    def _seq_at_join(self, room: Room, join: Join) -> int:
+        """Return the `seq` after which a membership begins. Events may have overtaken a plugin's join."""
+        if join.question is None and join.user in room.arriving:
+            seq, expires = room.arriving[join.user]
+            if self._outcomes.now < expires:
+                return seq
+        return room.history.last
 
     def _refuse(self, room: Room | None, join: Join, error: ClientError) -> None:
         if room is not None:

@@ -14,8 +14,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
-from connserver.errors import Refused
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.references import Ref
@@ -26,6 +26,7 @@ from partition.features.dispatcher import GroupOutcomes
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.attendance import Attendance
 from partition.features.rooms.drains import Drains
+from partition.features.rooms.endings import Endings
 from partition.features.rooms.hooks import RoomHooks
 from partition.features.rooms.overdue_work import OverdueWork
 from partition.features.rooms.pauses import Pauses
@@ -33,26 +34,25 @@ from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.calls import Calls
 from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.handlers.effects import RoomClose, RoomJoin, RoomStart
 from partition.kernel.suspects import key_of as guard_key
 from partition.kernel.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
-from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.callers import SYSTEM_CALLER
 from partition.messages.operations import (
     Binding,
     Close,
+    Departure,
     Join,
     Leave,
     Lose,
-    Move,
-    Refusal,
+    Operation,
     ReleaseRoom,
     Removed,
-    Return,
+    Send,
     ShowProfile,
+    TellUser,
 )
-from partition.messages.pending_requests import PendingRequest
+from partition.messages.room_operations import SendAfterJoins
 
 REMOVED, CLOSED = "removed", "closed"
 """Values of `reason` in `room.left`."""
@@ -66,7 +66,7 @@ class Members:
         rooms: RoomRegistry,
         outcomes: GroupOutcomes,
         router: CallRouter,
-        calls: Calls,
+        endings: Endings,
         inputs: InputRuns,
         turn: TurnBuilder,
         pauses: Pauses,
@@ -78,7 +78,7 @@ class Members:
         self._rooms = rooms
         self._outcomes = outcomes
         self._router = router
-        self._calls = calls
+        self._endings = endings
         self._inputs = inputs
         self.attendance = Attendance(rooms)
         self._pauses = pauses
@@ -100,9 +100,6 @@ class Members:
         router.handle(ShowProfile, self._on_profile)
         router.handle(ReleaseRoom, self._on_release)
         router.handle(Close, self._on_close)
-        outcomes.handle(RoomClose, lambda effect, caller, request: self.close(effect.room))
-        outcomes.handle(RoomStart, self._start)
-        outcomes.handle(RoomJoin, self._move)
         outcomes.deleted.connect(self._object_deleted)
         rooms.woken.connect(self._resume)
 
@@ -188,61 +185,44 @@ class Members:
         if former is not None and user in room.users and room.member(user).profile != former:
             self.hooks.run(room, "on_profile", user)
 
-    def _move(self, effect: RoomJoin, caller: Caller, request: PendingRequest | None) -> None:
-        """Make a user join or leave a room on behalf of a plugin.
+    def deliver_events(self, name: str) -> bool:
+        """Send a room's queued events now, and direct events with them. Returns False if some must wait."""
 
-        A leave from a local room and a join by a local user are handled immediately, so that the callback's
-        later effects see them.
-        """
-        room = self._rooms.get(effect.room)
-        if not effect.join and room is not None and effect.user in room.users:
-            self.remove_user(room, effect.user)
-            return
-        waiting_request = request if effect.deferred else None
-        continuation = self._calls.wait(effect.origin, effect.then, effect.arguments, caller, waiting_request)
-        if self._refuse_large_party(effect, continuation):
-            return
-        # When a lobby sends a party into a match, only the sessions that are in that lobby should follow.
-        origin_room = self._rooms.of_object(effect.origin) if effect.others else None
-        party = [(user, _session_of(origin_room, user)) for user in effect.others]
-        session = caller.session if effect.deferred else _session_of(origin_room, effect.user)
-        move = Move(
-            user=effect.user,
-            room=effect.room,
-            join=effect.join,
-            fields=effect.fields,
-            party=party,
-            continuation=continuation,
-            session=session,
-        )
-        self._router.send_first(effect.user, move)
+        def is_event(operation: Operation) -> bool:
+            if isinstance(operation, Send | SendAfterJoins):
+                return operation.room == name
+            return isinstance(operation, TellUser)
 
-    def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
-        """Refuse a party that fits into no room of the kind, and return whether it was refused."""
-        seats = self._outcomes.plugins.room_kind(effect.room).declared.max_members
-        count = 1 + len(effect.others)
-        if seats is None or count <= seats:
-            return False
-        reason = f"{effect.room}: the party has {count} users, and only {seats} fit into a room"
-        if continuation:
-            self._router.send(
-                continuation, Return(continuation, None, Refusal.of(Refused("too_many", reason)))
-            )
-        else:
-            self._outcomes.dispatcher.report(
-                f"{reason}\nThe join has no `then` that could receive the error."
-            )
-        return True
+        return self._router.deliver_early(is_event)
 
-    def remove_user(self, room: Room, user: int, reason: str = REMOVED) -> None:
+    def remove_user(self, room: Room, user: int) -> None:
         """Remove a user from a room, including its spectating sessions, and notify its clients."""
         watching = [viewer for viewer in room.spectators.values() if viewer.user == user]
-        for viewer in [*watching, *room.users.get(user, {}).values()]:
-            self._remove_viewer(room, viewer, reason)
+        self._remove_viewers(room, [*watching, *room.users.get(user, {}).values()])
 
-    def _remove_viewer(self, room: Room, viewer: Viewer, reason: str) -> None:
-        self.leave(room, viewer, reason)
-        self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
+    def _remove_viewers(self, room: Room, viewers: list[Viewer]) -> None:
+        if not room.closing:  # which has recorded the ending of all its viewers
+            self._endings.record(room, viewers)
+        for viewer in viewers:
+            if viewer.session in room.viewers:  # a hook may have removed it
+                self.leave(room, viewer, REMOVED)
+
+    def _announce_removal(self, room: Room, viewer: Viewer, reason: str) -> None:
+        """Tell a client and its session that the room has ended their membership."""
+        self.notify_left(room.name, viewer.binding, reason)
+        departure = None
+        if self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES:
+            departure = Departure(
+                room=room.name,
+                number=viewer.number,
+                reason=reason,
+                sent_to=viewer.binding,
+                at=self._turn.now,
+                since=viewer.since or 0,
+                history=viewer.history,
+                last=room.history.last,
+            )
+        self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number, departure))
 
     def remove_watchers(self, watchers: list[tuple[Room, Viewer]]) -> None:
         """Remove sessions from watch rooms. Unlike `leave`, this keeps the buffered changes from them."""
@@ -250,8 +230,7 @@ class Members:
             self._rooms.remove(room, viewer)
             self._delete_if_unwatched(room)
         for room, viewer in watchers:
-            self.notify_left(room.name, viewer.binding, REMOVED)
-            self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
+            self._announce_removal(room, viewer, REMOVED)
 
     def _delete_if_unwatched(self, room: Room) -> None:
         if room.watched and not (room.viewers or room.closing):
@@ -279,7 +258,10 @@ class Members:
             viewer = room.viewers.get(leave.session)
             # A leave that was delayed past a later join of the same session must not cancel that join.
             if viewer is not None and viewer.number <= leave.number:
-                self.leave(room, viewer, REMOVED if leave.removed else "")
+                if leave.removed:
+                    self._remove_viewers(room, [viewer])
+                else:
+                    self.leave(room, viewer)
         if leave.question is not None:
             self._outcomes.replies.reply(leave.question, {}, durable=True)
 
@@ -290,7 +272,7 @@ class Members:
         was_online = room.is_online(viewer.user)
         self._rooms.remove(room, viewer)
         if reason:
-            self.notify_left(room.name, viewer.binding, reason)
+            self._announce_removal(room, viewer, reason)
         if viewer.watches:
             self._delete_if_unwatched(room)
             return
@@ -301,6 +283,8 @@ class Members:
 
     def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
         """Handle the departure of a member's last session."""
+        if room.arriving.pop(user, None):
+            self._rooms.write(room)
         kind = self.seats.kind_of(room)
         if kind is None:  # `_run_missed_leaves` tells the plugin when it is attached again
             room.left.append((user, member.name, member.is_bot))
@@ -314,6 +298,7 @@ class Members:
         if room.users or room.closing or is_kept_empty:
             self.seats.report(room.name, room.search)
         elif room.spectators:
+            self.deliver_events(room.name)  # what `on_leave` has sent
             self.close_now(room)
         else:
             self._delete(room)
@@ -373,9 +358,9 @@ class Members:
                 self.seats.report(room.name, room.search)
                 self._turn.end_if_large()
 
-    def _start(self, effect: RoomStart, caller: Caller, request: PendingRequest | None) -> None:
+    def start(self, name: str) -> None:
         """Start or restart a room at the request of one of its methods."""
-        room = self._rooms.get(effect.room)
+        room = self._rooms.get(name)
         kind = self.seats.kind_of(room) if room is not None else None
         if room is not None and kind is not None and not room.closing:
             room.started = True
@@ -440,6 +425,7 @@ class Members:
     def close_now(self, room: Room) -> None:
         """Remove all members and delete the room. A large room is emptied over several ticks."""
         if not room.closing:
+            self._endings.record(room, room.viewers.values())  # a closing room publishes no changes
             room.closing = True
             self._rooms.write(room)
             self.seats.report(room.name, room.search)
@@ -449,7 +435,7 @@ class Members:
                 self._closing[room.name] = None
                 return
             if viewer.session in room.viewers:
-                self._remove_viewer(room, viewer, CLOSED)
+                self.leave(room, viewer, CLOSED)
         self._delete(room)
 
     def _delete(self, room: Room) -> None:
@@ -524,6 +510,7 @@ class Members:
     def delete_unused(self, guard: CrashGuard) -> bool:
         """Delete rooms that have had no members for long enough; False if some are left for the next tick."""
         self._rooms.set_aside_dormant()
+        self._endings.expire()
         max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
         for name, kept_s in self._idle_timeouts():
             while room := self._rooms.unused(name, kept_s):
@@ -534,16 +521,10 @@ class Members:
 
     def next_unused(self) -> float:
         """Return when `delete_unused` next has work, or infinity."""
-        return min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._idle_timeouts())
+        first_room = min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._idle_timeouts())
+        return min(first_room, self._endings.next_expiry())
 
     def _idle_timeouts(self) -> list[tuple[str, float]]:
         """Return how long an empty room of each kind is retained."""
         kinds = self._outcomes.plugins.rooms.items()
         return [("", self._idle_s), *((name, kind.declared.kept_s) for name, kind in kinds)]
-
-
-def _session_of(room: Room | None, user: int) -> int:
-    """Return a user's session in a room, preferring a connected one, or 0 if it has none."""
-    if room is None or not room.users.get(user):
-        return 0
-    return max(room.users[user].values(), key=lambda viewer: viewer.binding != NOT_CONNECTED).session

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from connserver.cluster.messages import OutputKind
-from connserver.protocol.model import Message
-from partition.features.rooms.members import REMOVED, Members
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.protocol.watch_rooms import is_watch_room, room_id
+from partition.features.core import Core
+from partition.features.rooms.endings import Endings
+from partition.features.rooms.members import CLOSED, REMOVED, Members
+from partition.features.rooms.replays import Replays
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
-from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.watches import Watches
 from partition.features.sync.shared_state import SharedState
-from partition.kernel.call_routing import CallRouter
-from partition.kernel.turn import TurnBuilder
-from partition.messages.operations import Binding, EventsDropped, Removed, Resume
-
-SINCE_JOIN = -1
-"""A placeholder `seq` for a client that did not report which of the room's events it has."""
+from partition.messages.operations import Departure, EventsDropped, Removed, Resume
+from partition.messages.room_operations import Detour, RepeatJoinReply
 
 SESSIONS_PER_MESSAGE = 256
 """The maximum number of sessions in one `EventsDropped` operation."""
@@ -26,36 +24,65 @@ class Resumes:
     """Moves viewers to new connections."""
 
     def __init__(
-        self,
-        rooms: RoomRegistry,
-        members: Members,
-        shared: SharedState,
-        router: CallRouter,
-        turn: TurnBuilder,
-        watches: Watches,
+        self, core: Core, members: Members, shared: SharedState, watches: Watches, endings: Endings
     ) -> None:
-        self._rooms = rooms
+        self._rooms = core.rooms
+        self._router = core.router
+        self._turn = core.turn
+        self._dispatcher = core.dispatcher
+        self._replies = core.reply_sender
         self._members = members
         self._shared = shared
-        self._router = router
-        self._turn = turn
         self._watches = watches
-        router.handle(Resume, self._on_resume)
+        self._endings = endings
+        self._replays = Replays(core, endings, shared.rates)
+        core.router.handle(Resume, self._on_resume)
+        core.router.handle(RepeatJoinReply, self._on_join_reply)
 
     def _on_resume(self, resume: Resume) -> None:
         if resume.binding == NOT_CONNECTED:
             return
         room = self._rooms.get(resume.room)
         viewer = room.viewers.get(resume.session) if room is not None else None
-        if viewer is None and not self._members.is_plain(resume.room, room):
-            self._members.notify_left(resume.room, resume.binding, REMOVED)
-            self._router.send(resume.session, Removed(resume.room, resume.session, resume.number))
+        if resume.departures:
+            resume = self._replays.send_departures(resume, room)
+        if not resume.is_member:
+            if room is not None and viewer is not None and viewer.number <= resume.number:
+                self._members.leave(room, viewer)  # a resume that crossed its removal has put it back
             return
+        if viewer is not None:
+            self._reconnect(resume, room, viewer)
+        elif self._endings.find(resume.room, resume.session, resume.number) is not None:
+            return  # the resume has crossed `Removed`, upon which the session asks for the ending
+        elif self._members.is_plain(resume.room, room):
+            self._reconnect(resume, room, None)
+        else:
+            self._report_unknown(resume, room)
+
+    def _report_unknown(self, resume: Resume, room: Room | None) -> None:
+        """Tell a session that it is not in a room. If it has been told why, it ignores this."""
+        reason = CLOSED if room is None and not is_watch_room(resume.room) else REMOVED
+        departure = None
+        if self._dispatcher.level >= FeatureLevel.DEPARTURES:
+            departure = Departure(
+                room=resume.room,
+                number=resume.number,
+                reason=reason,
+                sent_to=NOT_CONNECTED,
+                at=self._turn.now,
+            )
+        else:
+            self._members.notify_left(resume.room, resume.binding, reason)
+        self._router.send(resume.session, Removed(resume.room, resume.session, resume.number, departure))
+
+    def _reconnect(self, resume: Resume, room: Room | None, viewer: Viewer | None) -> None:
         # For a plain room, trust the session's group: this group may have lost its log.
         room = room or self._rooms.open(resume.room)
         if viewer is None:
             since = room.history.last
             viewer = Viewer(0, resume.session, resume.user, resume.name, NOT_CONNECTED, since=since)
+        # A join that has waited can cause a second resume for the same connection.
+        is_first = resume.has_nothing and viewer.binding != resume.binding
         was_online = room.is_online(viewer.user)
         known = room.member(viewer.user).profile if viewer.user in room.users else None
         viewer = self._rooms.add(
@@ -73,32 +100,21 @@ class Resumes:
         if room.watched:
             self._watches.resume(room, viewer)
             return
-        self._shared.send_initial_state(room, viewer, resumed=True)
+        self._shared.send_initial_state(room, viewer, is_first=is_first, resumed=True)
         if resume.seq is not None:
-            self._replay(room, viewer, resume.seq)
+            self._replays.send_events(room, viewer, resume.seq)
         if not (was_online or viewer.watches):
             self._members.on_reconnect(room, viewer.user)
         self._members.check_profile(room, viewer.user, known)
 
-    def _replay(self, room: Room, viewer: Viewer, seen: int) -> None:
-        """Send the events after `seen`, and `room.gap` for those that are no longer available."""
-        first = viewer.since or 0
-        newest = room.history.last
-        if seen > newest:
-            # The client saw a deleted room of the same name, and must restart its count.
-            self._send(viewer.binding, {"msg": "room.anew", "room": room.name, "seq": first})
-        if seen > newest or seen == SINCE_JOIN:
-            seen = first
-        lost, events = room.history.since(seen)
-        if lost:
-            gap: Message = {"msg": "room.gap", "room": room.name, "from": seen + 1, "to": seen + lost}
-            self._send(viewer.binding, gap)
-        for body in events:
-            self._turn.output(viewer.binding[0], [viewer.binding[1]], OutputKind.EVENT, body)
-        self._shared.rates.add(viewer.user, sum(map(len, events)))
-
-    def _send(self, binding: Binding, message: Message) -> None:
-        self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
+    def _on_join_reply(self, reply: RepeatJoinReply) -> None:
+        room = self._rooms.get(reply.room)
+        if reply.follows_end or (room is not None and reply.session in room.viewers):
+            self._replies.send(reply.source, reply.body)
+            return
+        # `Removed` is on its way to the session, which then asks for the replay.
+        route = (reply.session, room_id(reply.room))
+        self._router.send(reply.session, Detour(route, replace(reply, follows_end=True)))
 
     def gateway_missed_outputs(self, gateway: int) -> None:
         """Make sessions of other groups resume, because events of rooms in this group were dropped.

@@ -80,6 +80,8 @@ class Viewer(Struct):
     """Whether following has moved the view since it was last stored."""
     last_set: SetView | None = None
     """The last view that a handler of this room has set for it; not stored."""
+    history: int = 0
+    """How many past events it has joined with, so the join itself came after `since + history`."""
 
 
 class Room(Struct):
@@ -129,6 +131,8 @@ class Room(Struct):
     """Users whose clients may join this private room, oldest first."""
     expected: list[tuple[int, float]] = field(default_factory=list)
     """Seats reserved for members' parties: (user, expiry time)."""
+    arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
+    """Users whom a plugin has added before it sent an event: (the `seq` before that event, expiry time)."""
     viewers: dict[int, Viewer] = field(default_factory=dict)
     """By session."""
     users: dict[int, dict[int, Viewer]] = field(default_factory=dict)

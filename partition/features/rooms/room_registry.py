@@ -61,6 +61,8 @@ class RoomRegistry:
         """A new room with an object is about to be stored."""
         self.viewers_changed: Signal[[Room]] = Signal()
         """A session has joined, resumed or left."""
+        self.events_erased: Signal[[ErasedUser]] = Signal()
+        """The histories of this group's rooms no longer mention a user."""
         self._objects = objects
         self._scans = scans
         self._stops = stops
@@ -338,7 +340,10 @@ class RoomRegistry:
             if sender in body or (user.is_distinctive and user.is_named_in(body)):
                 empty: Message = {"msg": "room.message", "room": room.name, "seq": stored["seq"], "from": ""}
                 room.history.overwrite(stored["seq"], pack({**empty, "erased": True}))
-        return images[-1].oid + 1 if len(images) == ERASED_PAGE else None
+        if len(images) == ERASED_PAGE:
+            return images[-1].oid + 1
+        self.events_erased.emit(user)
+        return None
 
     # --- viewers ---
 

@@ -6,8 +6,7 @@ from bisect import bisect_right
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.limits import BOT_ROLE, ROOM_WHO_BYTES, ROOM_WHO_PAGE
-from connserver.protocol.ids import named_id
+from connserver.limits import ROOM_WHO_BYTES, ROOM_WHO_PAGE
 from connserver.protocol.model import Message, Value, pack
 from connserver.protocol.watch_rooms import is_watch_room
 from partition.declared.plugin_table import PLAIN
@@ -18,12 +17,10 @@ from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.batches import Step
-from partition.kernel.handlers.effects import Outcome, RoomSend
+from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.turn import TurnBuilder
-from partition.messages.callers import Caller
 from partition.messages.operations import CallRoom, Hear, Send, Who
-from partition.messages.pending_requests import PendingRequest
 
 
 class RoomRequests:
@@ -45,11 +42,6 @@ class RoomRequests:
         router.handle(Send, self._on_send)
         router.handle(Who, self._on_who)
         router.handle(CallRoom, self._on_call)
-        outcomes.handle(RoomSend, self._send)
-
-    def _send(self, effect: RoomSend, caller: Caller, request: PendingRequest | None) -> None:
-        sent = Send(effect.room, caller.sender, effect.fields, BOT_ROLE in caller.roles)
-        self._router.send(named_id("room", effect.room), sent)
 
     def _on_send(self, send: Send) -> None:
         """Number an event, store it and send it to every viewer."""

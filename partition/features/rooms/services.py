@@ -7,13 +7,15 @@ from collections.abc import Callable
 from partition.features.core import Core
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.downtime import Downtime
+from partition.features.rooms.effects import RoomEffects
+from partition.features.rooms.endings import Endings
 from partition.features.rooms.joins import Joins
 from partition.features.rooms.members import Members
 from partition.features.rooms.resumes import Resumes
 from partition.features.rooms.room_requests import RoomRequests
 from partition.features.rooms.search import RoomSearch
 from partition.features.rooms.watches import Watches
-from partition.features.sync.shared_state import SharedState
+from partition.features.sync.state_sync import StateSync
 
 
 class RoomServices:
@@ -23,17 +25,19 @@ class RoomServices:
     """
 
     def __init__(
-        self, core: Core, inputs: InputRuns, shared: SharedState, idle_s: float, secret: Callable[[], str]
+        self, core: Core, inputs: InputRuns, sync: StateSync, idle_s: float, secret: Callable[[], str]
     ) -> None:
         rooms = core.rooms
         outcomes = core.outcomes
         router = core.router
         turn = core.turn
+        shared = sync.shared
+        self.endings = Endings(core, sync.room_states)
         self.members = Members(
             rooms=rooms,
             outcomes=outcomes,
             router=router,
-            calls=core.calls,
+            endings=self.endings,
             inputs=inputs,
             turn=turn,
             pauses=core.pauses,
@@ -42,6 +46,7 @@ class RoomServices:
             secret=secret,
         )
         core.timer_runs.was_set.connect(self.members.cancel_late_timer)
+        self.effects = RoomEffects(core, self.members)
         self.search = RoomSearch(core.objects, core.dispatcher, router)
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
         self.watches = Watches(core, self.members, shared)
@@ -55,5 +60,5 @@ class RoomServices:
             watches=self.watches,
             drains=core.drains,
         )
-        self.resumes = Resumes(rooms, self.members, shared, router, turn, self.watches)
+        self.resumes = Resumes(core, self.members, shared, self.watches, self.endings)
         self.downtime = Downtime(core)

@@ -37,6 +37,7 @@ class StoredRoom(StoredRecord):
     guests: list[int] = field(default_factory=list)
     watched: int = 0
     is_listed: bool = True
+    arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:
@@ -73,6 +74,7 @@ class StoredViewer(StoredRecord):
     profile: Fields = field(default_factory=dict)
     watches: bool = False
     follow: Follow | None = None
+    history: int = 0
 
     def viewer(self, oid: int) -> Viewer:
         """Rebuild the viewer."""
@@ -91,6 +93,7 @@ class StoredViewer(StoredRecord):
             profile=self.profile,
             watches=self.watches,
             follow=self.follow,
+            history=self.history,
         )
 
 
@@ -113,6 +116,7 @@ def stored_viewer(room: Room, viewer: Viewer) -> StoredViewer:
         profile=viewer.profile,
         watches=viewer.watches,
         follow=viewer.follow,
+        history=viewer.history,
     )
 
 

@@ -258,7 +258,7 @@ def room_leave(
 ) -> Message | None:
     """Leave a room, or cancel a search for one."""
     _refuse_unknown(fields)
-    services.sessions.memberships.leave(session, _room(session, fields), request)
+    services.sessions.memberships.give_up(session, _room(session, fields), request)
     return None
 
 

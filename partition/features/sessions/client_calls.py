@@ -150,11 +150,11 @@ class ClientCalls:
             if has_succeeded and memberships.is_remote_room(room):
                 memberships.repeat_leave_reply(room, request)
                 return
+        if msg == "room.join" and (reply := session.replies[cached]) is not None:
+            request = PendingRequest(session.oid, key, source, msg, message.get("id"))
+            memberships.resumes.repeat_join_reply(session, reply, str(message.get("room")), request)
+            return
         core.reply_sender.repeat(session, cached, source)
-        if msg == "room.join":
-            # The cached reply may say "joined" although the player has since been removed from the room.
-            room = str(message.get("room"))
-            memberships.join_repeated(session, session.replies[cached], room)
         method = core.plugins.methods.get(msg)
         is_transaction = method is not None and (method.callee or method).signature.borrows
         if is_transaction and session.replies[cached] is None:

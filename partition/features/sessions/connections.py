@@ -142,7 +142,7 @@ class Connections:
         self._turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
         self._replay_direct(session, body)
         self._shared.rates.add(session.user, self._turn.size - size_before)
-        self._resume_rooms(session, body)
+        self._memberships.resumes.resume(session, body.get("rooms"))
         self._presence.mark_online(session)
 
     def _admit_resume(self, oid: int, digest: str, body: Message) -> ClientError | None:
@@ -190,18 +190,3 @@ class Connections:
                 self._turn.message(gateway, connection, OutputKind.EVENT, gap)
             for event in events:
                 self._turn.output(gateway, [connection], OutputKind.EVENT, event)
-
-    def _resume_rooms(self, session: Session, body: Message) -> None:
-        rooms = body.get("rooms")
-        if not isinstance(rooms, list):
-            self._memberships.resume(session, None)
-            return
-        seen: dict[str, int] = {}
-        for room in rooms:
-            if isinstance(room, dict) and isinstance(room.get("room"), str):
-                seq = room.get("seq")
-                if type(seq) is int and seq >= 0:
-                    seen[str(room["room"])] = seq
-        for name in sorted(seen.keys() - session.rooms.keys()):
-            self._memberships.repeat_left(session, name)
-        self._memberships.resume(session, seen)

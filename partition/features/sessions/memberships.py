@@ -10,23 +10,21 @@ Further joins queue behind it, and find the same room.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import msgspec
 
 from connserver.errors import ClientError
 from connserver.limits import MATCHES_PER_USER, ROOM_NAME_CHARS
-from connserver.protocol.model import Message, unpack
+from connserver.protocol.model import Message
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import RoomKind
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.members import REMOVED
-from partition.features.rooms.resumes import SINCE_JOIN
 from partition.features.rooms.room import NOT_CONNECTED
 from partition.features.rooms.search import continue_search, search_id
 from partition.features.sessions.auth.access import refusal_of
 from partition.features.sessions.profiles import Profiles
+from partition.features.sessions.room_resumes import LeftReason, RoomResumes
 from partition.features.sessions.session import PendingSearch, Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
@@ -39,8 +37,6 @@ from partition.messages.operations import (
     Lose,
     Move,
     Refusal,
-    Removed,
-    Resume,
     Return,
     error_of,
 )
@@ -52,9 +48,6 @@ MAX_QUEUED_JOINS = 8
 
 BEFORE_ALL_JOINS = -1
 """The number of a `Leave` that ends no membership."""
-
-LeftReason = Callable[[Session, str], str]
-"""Returns why a session is no longer in a room or world."""
 
 
 class Memberships:
@@ -68,13 +61,12 @@ class Memberships:
         router: CallRouter,
         left_reason: LeftReason,
     ) -> None:
-        self._left_reason = left_reason
+        self.resumes = RoomResumes(sessions, profiles, outcomes, router, left_reason)
         self._sessions = sessions
         self._profiles = profiles
         self._outcomes = outcomes
         self._router = router
         router.handle(Joined, self._on_joined)
-        router.handle(Removed, self._on_removed)
         router.handle(Move, self._on_move)
 
     # --- joins ---
@@ -196,7 +188,10 @@ class Memberships:
             return
         if session is not None and search is not None:
             self._sessions.end_search(session, joined.number, room if joined.inside else "")
+        resent = None
         if joined.question is not None:
+            if joined.inside and session is not None:
+                resent = self._outcomes.replies.take_resent(joined.question)
             self._outcomes.replies.keep(
                 joined.question, joined.body, is_sent=not joined.searched, later=joined.later
             )
@@ -204,9 +199,11 @@ class Memberships:
         if joined.inside and joined.has_waited and has_left:
             # The join has waited in the room's group, for example for a loan, and the leave has overtaken it.
             self._router.send(room_id(room), Leave(room, joined.session, joined.number, removed=True))
-            return
-        if session is not None:
+        elif session is not None:
             self._record_answer(session, search, joined)
+        if session is not None and joined.question is not None and resent is not None:
+            request = msgspec.structs.replace(joined.question, source=resent)
+            self.resumes.repeat_join_reply(session, joined.body, room, request)
 
     def _undo_canceled_search(
         self, session: Session | None, search: PendingSearch | None, joined: Joined
@@ -226,6 +223,8 @@ class Memberships:
 
     def _record_answer(self, session: Session, search: PendingSearch | None, joined: Joined) -> None:
         room = joined.room
+        if joined.inside and joined.question is not None and joined.binding != session.binding:
+            self.resumes.await_join(session, room)
         if not joined.inside:
             if session.rooms.get(room) == joined.number:  # unless it has sent another join since
                 self._sessions.leave_room(session, room)
@@ -244,26 +243,37 @@ class Memberships:
         if session.binding is None and not session.bot:
             self.report_loss(session, room)
         elif (session.binding or NOT_CONNECTED) != joined.binding:
-            self._resume(session, room, SINCE_JOIN)
+            self.resumes.catch_up(session, room)
 
     def _report_unheard(self, session: Session, error: ClientError) -> None:
         """Report the failure of a plugin-initiated join that has no continuation."""
         caller = caller_of_session(session)
         self._outcomes.dispatcher.report_unheard("room.join", session.user, caller, error)
 
-    def join_repeated(self, session: Session, reply: bytes | None, room: str) -> None:
-        """After resending the cached reply to a join, tell the client if it has since been removed."""
-        stored = unpack(reply) if reply is not None else {}
-        name = str(stored.get("room", room))
-        if stored.get("status") == 0 and name not in session.rooms:
-            self.repeat_left(session, name)
-
-    def repeat_left(self, session: Session, room: str) -> None:
-        """Send `room.left` to a client that may have missed it."""
-        reason = self._left_reason(session, room)
-        self._sessions.send(session, {"msg": "room.left", "room": room, "reason": reason})
-
     # --- leaves ---
+
+    def give_up(self, session: Session, room: str, request: PendingRequest) -> None:
+        """Leave at a client's request, together with the user's disconnected sessions.
+
+        After a page reload, the former page's session would otherwise hold the seat until it expires.
+        """
+        is_searching = _is_searching(session, room)
+        own_room = room if room in session.rooms or is_searching else _newest_of_kind(session, room)
+        has_freed = False
+        if not is_watch_room(room):  # a watch holds no seat
+            # The others go first, so that the room sees a member who leaves by choice, and none who is lost.
+            for other in self._sessions.abandoned_by(session.user):
+                has_freed |= self._cancel_searches(other, room)
+                name = own_room or _newest_of_kind(other, room) or room
+                if name in other.rooms:
+                    self.leave(other, name, removed=True)
+                    has_freed = True
+        # A join that was queued behind a canceled search has begun its own by now.
+        is_searching = _is_searching(session, room)
+        if has_freed and not (own_room or is_searching):
+            self._outcomes.replies.reply(request, {}, durable=True)
+        else:
+            self.leave(session, room, request)
 
     def leave(
         self, session: Session, room: str, request: PendingRequest | None = None, *, removed: bool = False
@@ -279,13 +289,15 @@ class Memberships:
                 return
             # The client may have left by kind, before it learned which room its search had found.
             removed = True
-            matches = [name for name in session.rooms if name.startswith(f"{room}:")]
-            if not matches:
+            found = _newest_of_kind(session, room)
+            if not found:
                 raise ClientError("not_found", f"not a member of {room}")
-            room = max(matches, key=session.rooms.__getitem__)
+            room = found
         self._outcomes.replies.mark_pending(request)
         number = self._sessions.leave_room(session, room)
         if not self._notify_world(session, room):
+            if removed:
+                self.resumes.expect_removal(session, room, number)
             self._router.send(
                 room_id(room),
                 Leave(room=room, session=session.oid, number=number, removed=removed, question=request),
@@ -332,17 +344,6 @@ class Memberships:
             self._start_queued(search, without=session.oid)
         return bool(searches)
 
-    def _on_removed(self, removed: Removed) -> None:
-        """Forget a membership that a room has ended, unless the session has joined again since."""
-        session = self._sessions.get(removed.session)
-        if session is None:
-            return
-        if session.binding is None and is_watch_room(removed.room):
-            return  # a resume lists only some of a client's many watches, so the room must tell it again
-        latest_join = session.rooms.get(removed.room)
-        if latest_join is not None and latest_join <= removed.number:
-            self._sessions.leave_room(session, removed.room)
-
     def end(self, session: Session) -> None:
         """Remove an ending session from all its rooms and searches."""
         for room, number in sorted(session.rooms.items()):
@@ -369,34 +370,6 @@ class Memberships:
         kind_of = self._outcomes.plugins.room_kind
         worlds = self._outcomes.plugins.worlds
         return sorted(room for room in session.rooms if kind_of(room).kind is not None or room in worlds)
-
-    def resume(self, session: Session, seen: dict[str, int] | None) -> None:
-        """Redirect the session's rooms to its new connection, and have them replay missed events.
-
-        `seen` maps rooms to the last `seq` that the client has. A room that is missing from it replays
-        everything since the join. If `seen` is None, nothing is replayed.
-        """
-        profile = self._profiles.of(session) if self.rooms_tracking_presence(session) else {}
-        for room in sorted(session.rooms):
-            self._resume(session, room, None if seen is None else seen.get(room, SINCE_JOIN), profile)
-
-    def _resume(self, session: Session, room: str, seq: int | None, profile: Message | None = None) -> None:
-        if self._notify_world(session, room):
-            return
-        session.view_source = ""  # this carries a view, which can cross a newer one that the room has set
-        resume = Resume(
-            room=room,
-            session=session.oid,
-            user=session.user,
-            name=session.name,
-            binding=session.binding or NOT_CONNECTED,
-            number=session.rooms[room],
-            view=session.view,
-            roles=caller_of_session(session).roles,
-            profile=profile,
-            seq=seq,
-        )
-        self._router.send(room_id(room), resume)
 
     # --- calls ---
 
@@ -449,6 +422,16 @@ class Memberships:
                         return
                     self._report_unheard(session, error)
         self._return(continuation, ClientError("refused", "the user has no session", code="offline"))
+
+
+def _is_searching(session: Session, kind: str) -> bool:
+    return any(search.kind == kind for search in session.searches.values())
+
+
+def _newest_of_kind(session: Session, kind: str) -> str:
+    """Return the room of a kind that a session has joined last, or ""."""
+    rooms = [name for name in session.rooms if name.startswith(f"{kind}:")]
+    return max(rooms, key=session.rooms.__getitem__, default="")
 
 
 def _left(room: str) -> ClientError:

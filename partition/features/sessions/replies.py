@@ -45,6 +45,13 @@ class ReplySender:
         else:
             self.send(source, body)
 
+    def take_resent(self, request: PendingRequest) -> RequestSource | None:
+        """Return the source of a duplicate on another connection, which the caller must then answer."""
+        source = self._repeated_from.get((request.session, request.key))
+        if source is None or source[:2] == request.source[:2]:
+            return None
+        return self._repeated_from.pop((request.session, request.key))
+
     def mark_pending(self, request: PendingRequest | None, *, durable: bool = True) -> None:
         """Mark a request as in progress until a later entry replies. With `durable`, the mark is logged."""
         session = self._sessions.get(request.session) if request is not None else None

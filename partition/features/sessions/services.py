@@ -15,11 +15,12 @@ from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.connections import Connections
 from partition.features.sessions.direct_messages import DirectMessages
 from partition.features.sessions.erasures import Erasures
-from partition.features.sessions.memberships import LeftReason, Memberships
+from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.missed_outputs import MissedOutputs
 from partition.features.sessions.people import People
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.profiles import Profiles
+from partition.features.sessions.room_resumes import LeftReason
 from partition.features.sessions.termination import SessionTerminator
 from partition.features.sync.state_sync import StateSync
 

@@ -12,11 +12,12 @@ from msgspec import Struct, field
 from connserver.limits import ROOM_NAME_BYTES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
 from connserver.protocol.model import Message
 from partition.features.sessions.reply_cache import ReplyCache
+from partition.features.sessions.room_positions import RoomPositions
 from partition.features.sync.grid import View
 from partition.kernel.event_log import EventLog
 from partition.kernel.system_objects import Fields, StoredRecord
 from partition.messages.callers import Caller
-from partition.messages.operations import Binding, Join
+from partition.messages.operations import Binding, Departure, Join
 from partition.messages.pending_requests import RequestKey, RequestSource
 
 NO_ROLES: frozenset[str] = frozenset()
@@ -71,6 +72,7 @@ class StoredSession(StoredRecord):
     roles_until: float = inf
     claims: Fields = msgspec.field(default_factory=dict)
     build: int = 0
+    departures: tuple[Departure, ...] = ()
 
 
 class Session(Struct):
@@ -131,6 +133,10 @@ class Session(Struct):
     """The resumes of this session that wait for a busy worker."""
     retry_by: float = 0.0
     """When a client that has given up a queued resume should have sent the next. This is not stored."""
+    departures: tuple[Departure, ...] = ()
+    """The memberships that rooms have recently ended, oldest first."""
+    positions: RoomPositions | None = None
+    """What its client has reported since its latest resume. This is not stored."""
 
     @property
     def token(self) -> str:
@@ -176,6 +182,7 @@ class Session(Struct):
             roles_until=self.roles_until,
             claims=self.claims,
             build=self.build,
+            departures=self.departures,
         )
 
 

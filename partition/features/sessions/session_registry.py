@@ -12,15 +12,17 @@ from math import inf
 import msgspec
 
 from connserver.cluster.messages import OutputKind
+from connserver.limits import DEPARTURES_PER_SESSION
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
+from partition.features.rooms.room import NOT_CONNECTED
 from partition.features.sessions.reply_cache import BLOCK, ReplyCache, direct_events
 from partition.features.sessions.session import NO_ROLES, PendingSearch, Session, StoredSession
 from partition.features.sync.grid import View
 from partition.kernel.event_log import EventLog
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TURN_BYTES
-from partition.messages.operations import Binding, Join
+from partition.messages.operations import Binding, Departure, Join
 from partition.messages.pending_requests import RequestSource
 
 MAX_RESUME_TOKENS = 16
@@ -31,6 +33,9 @@ a client retries its resume at one gateway after another while the group has no 
 RESUME_RETRY_S = 15.0
 """The time in which a client library repeats a resume that it has given up."""
 
+UNNOTICED_LOSS_S = 60.0
+"""How long a dead connection can look alive: two keepalive intervals of the default length."""
+
 
 class SessionRegistry:
     """All sessions of a group."""
@@ -40,6 +45,8 @@ class SessionRegistry:
         self.turn = objects.turn
         self._objects = objects
         self._window_s = window_s
+        self.longest_absence_s = window_s + UNNOTICED_LOSS_S
+        """How long a client can be unreachable and still resume."""
         self._max_age_s = max_age_s
         self._by_oid: dict[int, Session] = {}
         self._by_binding: dict[Binding, Session] = {}
@@ -90,6 +97,7 @@ class SessionRegistry:
                 roles_until=record.roles_until,
                 claims=record.claims,
                 build=record.build,
+                departures=record.departures,
                 has_address=False,
                 lost=record.place is None if record.lost is None else record.lost,
             )
@@ -138,6 +146,11 @@ class SessionRegistry:
     def of_user(self, user: int) -> list[Session]:
         """All sessions of a user."""
         return list(self._by_user.get(user, {}).values())
+
+    def abandoned_by(self, user: int) -> list[Session]:
+        """The sessions of a user whose clients are neither connected nor waiting for their resume."""
+        disconnected = (session for session in self.of_user(user) if session.oid in self._disconnected)
+        return [session for session in disconnected if not self.is_resuming(session)]
 
     def with_token(self, token: str) -> Session | None:
         """The session that this hashed resume token is valid for."""
@@ -430,6 +443,21 @@ class SessionRegistry:
                 self._write(other)
         self._write(session)
         return number
+
+    def set_departure(self, session: Session, departure: Departure) -> None:
+        """Add or replace the record of an ended membership, and forget those that the client must have."""
+        by_join = {(each.room, each.number): each for each in session.departures}
+        by_join[departure.room, departure.number] = departure
+        departures = list(by_join.values())
+        oldest_needed = self.turn.now - self.longest_absence_s
+        departures = [
+            each for each in departures if each.sent_to != session.binding or each.at > oldest_needed
+        ]
+        if len(departures) > DEPARTURES_PER_SESSION:
+            sent = (each for each in departures if each.sent_to != NOT_CONNECTED)
+            departures.remove(next(sent, departures[0]))
+        session.departures = tuple(departures)
+        self._write(session)
 
     def begin_search(self, session: Session, join: Join) -> int:
         """Record a search for a room, and return the number of the join."""

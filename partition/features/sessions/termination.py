@@ -81,13 +81,17 @@ class SessionTerminator:
         return self._sessions.next_expiry()
 
     def logout(self, session: Session, request: PendingRequest) -> None:
-        """Reply, close the connection and end the session."""
+        """Reply, close the connection and end the session.
+
+        The user's disconnected sessions end too, or a reloaded page would hold its seats and its slot.
+        """
         gateway, connection, sequence = request.source
         turn = self._sessions.turn
         turn.output(gateway, [connection], OutputKind.REPLY, request.pack_reply({}), sequence)
         close(turn, gateway, connection, CloseCode.NORMAL, "logged out")
-        self._presence.run_hook("on_leave", session)
-        self.end(session)
+        for ending in [*self._sessions.abandoned_by(session.user), session]:
+            self._presence.run_hook("on_leave", ending)
+            self.end(ending)
 
     def kick(self, user: int, spared: int = 0, *, deletes_guest: bool = True) -> int:
         """End all sessions of a user, except `spared`; returns how many there were."""

@@ -17,6 +17,7 @@ from connserver.limits import OBJECT_BYTES
 from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.objects import Object
+from connserver.protocol.records import pack_record
 from partition.declared.plugin_table import PluginTable, RoomKind
 from partition.features.dispatcher import Dispatcher
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
@@ -25,6 +26,7 @@ from partition.features.sync.fast_fields import Changes, FastFields, present
 from partition.features.sync.following import move_followers
 from partition.features.sync.full_state import FullState, FullStates
 from partition.features.sync.rewind import recorded
+from partition.features.sync.snapshots import Snapshot
 from partition.features.sync.updates import Updates
 from partition.features.sync.visibility import Audience, Connections
 from partition.kernel.turn import TurnBuilder
@@ -98,11 +100,13 @@ class RoomStates:
             if viewer.session not in newcomers:
                 self.send_full_state(room, viewer, full_states)
 
-    def send_full_state(self, room: Room, viewer: Viewer, full_states: FullStates) -> None:
+    def send_full_state(
+        self, room: Room, viewer: Viewer, full_states: FullStates, seq: int | None = None
+    ) -> None:
         """Send a client everything that it may see of its room.
 
         `full_states` caches each room's state, so that it is read and packed once for all simultaneous
-        recipients.
+        recipients. The client expects the events after `seq`, which defaults to the newest.
         """
         if viewer.binding == NOT_CONNECTED:
             return
@@ -114,7 +118,9 @@ class RoomStates:
             state = full_states[room.oid] = self._full_state(room)
         # Sent even if nothing is shared: the client waits for it, and learns its key without a join reply.
         key = room.key(viewer.user, viewer.name)
-        head: Message = {"msg": "room.shared", "room": room.name, "key": key, "seq": room.history.last}
+        if seq is None:
+            seq = room.history.last
+        head: Message = {"msg": "room.shared", "room": room.name, "key": key, "seq": seq}
         updates = self._updates(room)
         if updates is not None:
             if updates.declared.declared.live:
@@ -221,6 +227,15 @@ class RoomStates:
                 self._turn.end_if_large()
                 self._publish_fast(room, updates, time)
 
+    def flush(self, room: Room) -> None:
+        """Send all of a room's changes now, because a viewer is about to be removed."""
+        self._turn.send_postponed()
+        if room.object not in self._store.changed_fast:
+            return
+        updates = self._updates(room)
+        if updates is not None and updates.claim_extra(self._turn.now):
+            self._publish_fast(room, updates, self._turn.now)
+
     def _publish_fast(self, room: Room, updates: Updates, time: float) -> None:
         """Send what has changed in a room's fast fields, views and acknowledgements."""
         # Otherwise the first output would build a newcomer's full state halfway through this update.
@@ -278,6 +293,18 @@ class RoomStates:
         if room.updates is None and declared is not None:
             room.updates = Updates(declared)
         return room.updates
+
+    # --- the last state of a membership ---
+
+    def snapshot(self, room: Room) -> Snapshot | None:
+        """Copy a room's state without decoding it. Returns None if its object is gone or unreadable."""
+        kind = self._kind_of(room)
+        live = self._live(room) if kind is not None else None
+        image = self._store.image(room.object)
+        if kind is None or live is None or image is None:
+            return None
+        fast = {field.name: live.__dict__[field.name] for field in kind.fast}
+        return Snapshot(image, pack_record(fast), kind.schema)
 
     # --- objects ---
 

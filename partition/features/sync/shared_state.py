@@ -37,7 +37,7 @@ class _Newcomer(Struct, frozen=True):
 
     `has_state` means that its client already has the state. `events` is the history to replay, and `reply` is
     the join's source and reply. `resumed` means that the client may have volatile values that have since been
-    removed.
+    removed. `seq` is where the client starts counting, unless that is the room's newest event.
     """
 
     room: Room
@@ -46,6 +46,7 @@ class _Newcomer(Struct, frozen=True):
     events: list[bytes]
     reply: tuple[RequestSource, bytes] | None
     resumed: bool
+    seq: int | None
 
 
 class SharedState:
@@ -103,13 +104,30 @@ class SharedState:
         viewer: Viewer,
         *,
         has_state: bool = False,
-        history: int = 0,
+        is_first: bool = False,
         reply: tuple[RequestSource, bytes] | None = None,
         resumed: bool = False,
     ) -> None:
-        """Send a viewer the state of its room, the reply to its join, past events and volatile values."""
-        events = room.history.since(room.history.last - history)[1] if history else []
-        newcomer = _Newcomer(room, viewer.session, has_state, events, reply, resumed)
+        """Send a viewer the state of its room, the reply to its join, past events and volatile values.
+
+        `is_first` means that its client has nothing of this membership yet. A resume sends the events itself.
+        """
+        seq = None
+        events: list[bytes] = []
+        if is_first and viewer.since is not None and viewer.since < room.history.last:
+            # With the newest `seq`, the client would discard the events since its join as duplicates.
+            seq = viewer.since + viewer.history
+            if not resumed:
+                _, events = room.history.since(viewer.since)
+        newcomer = _Newcomer(
+            room=room,
+            session=viewer.session,
+            has_state=has_state,
+            events=events,
+            reply=reply,
+            resumed=resumed,
+            seq=seq,
+        )
         self._newcomers.append(newcomer)
         size = 0 if has_state else self._store.size_of(room.object)
         self._turn.postpone(self._send_all, size + sum(map(len, events)))
@@ -161,7 +179,7 @@ class SharedState:
         viewer = newcomer.room.viewers.get(newcomer.session)
         before = self._turn.size
         if viewer is not None and (room.kind or room.watched) and send_state:
-            self._room_states.send_full_state(room, viewer, full_states)
+            self._room_states.send_full_state(room, viewer, full_states, newcomer.seq)
         if newcomer.reply is not None:
             (gateway, connection, sequence), body = newcomer.reply
             self._turn.output(gateway, [connection], OutputKind.REPLY, body, sequence)

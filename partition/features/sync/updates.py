@@ -39,6 +39,7 @@ class Updates:
     """One room's updates. `declared`: its kind, in the plugins that were in use when this was created."""
 
     __slots__ = (
+        "_extra_at",
         "_follows_ticks",
         "_form",
         "_has_claim",
@@ -67,6 +68,8 @@ class Updates:
         """The time of the state in the last update."""
         self._ticked_at = -inf
         """The time of the last tick after which the room had changes to send."""
+        self._extra_at = -inf
+        """The time of the last update outside the schedule."""
 
     # --- schedule ---
 
@@ -107,6 +110,15 @@ class Updates:
         self._slot = slot
         self._sent_at = self._ticked_at if self._sent_at < self._ticked_at <= now else now
         return self._sent_at
+
+    def claim_extra(self, now: float) -> bool:
+        """Claim an update outside the schedule. A crowd that is removed at one instant shares one."""
+        if now == self._extra_at:
+            return False
+        self._extra_at = now
+        self._sent_at = now
+        self._has_claim = False  # this update includes that tick
+        return True
 
     def state_time(self, now: float) -> float:
         """Return the timestamp for a full state. No later update has an earlier one."""

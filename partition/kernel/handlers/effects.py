@@ -24,11 +24,21 @@ from partition.objects.tracking.edits import Edit
 from partition.objects.transaction import Blocked
 
 
+class RoomOrder(Struct, frozen=True):
+    """What an effect must not overtake among its handler's effects on the same room; see `room_order`."""
+
+    joins: tuple[int, ...] = ()
+    """The users whose joins must reach the room first, in order."""
+    follows_removal: bool = False
+    """The handler has closed the room, or has removed the effect's user."""
+
+
 class RoomSend(Struct, frozen=True, kw_only=True):
     """`ctx.room(name).send(**fields)`: an ordered event to the members of a room."""
 
     room: str
     fields: Message
+    order: RoomOrder | None = None
 
 
 class RoomUpdate(Struct, frozen=True, kw_only=True):
@@ -55,6 +65,7 @@ class RoomJoin(Struct, frozen=True, kw_only=True):
     origin: int = 0
     arguments: Message = field(default_factory=dict)
     deferred: bool = False
+    order: RoomOrder | None = None
 
 
 class RoomInvite(Struct, frozen=True, kw_only=True):
@@ -91,12 +102,14 @@ class RoomStart(Struct, frozen=True, kw_only=True):
     """`ctx.room().start()`: runs `on_start`."""
 
     room: str
+    order: RoomOrder | None = None
 
 
 class RoomClose(Struct, frozen=True, kw_only=True):
     """`ctx.room(name).close()`: removes all members and deletes the room."""
 
     room: str
+    order: RoomOrder | None = None
 
 
 Follow: TypeAlias = tuple[str, str, tuple[str, str], float, int]

@@ -40,7 +40,7 @@ class TokenRoles:
         roles = roles | (former_roles & PERMANENT_ROLES)
         self._sessions.set_roles(session, roles, until)
         if roles != former_roles and session.binding is not None:
-            self._memberships.resume(session, None)  # rooms send each member what its roles may see
+            self._memberships.resumes.update_roles(session)  # rooms send each member what its roles may see
         self.watch(session)
 
     def watch(self, session: Session) -> None:

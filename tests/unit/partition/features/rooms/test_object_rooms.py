@@ -490,7 +490,8 @@ def test_a_resume_tells_which_rooms_are_gone(world: TestWorld) -> None:
     bob.events()
     world.resume(bob)
     left = {"msg": "room.left", "room": "match", "reason": "removed"}
-    assert [event for event in bob.events() if event["msg"].startswith("room.")] == [left]
+    last_state, end = [event for event in bob.events() if event["msg"].startswith("room.")]
+    assert last_state["all"] and end == left
     assert bob.rooms == {}
 
 

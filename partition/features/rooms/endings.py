@@ -1,0 +1,180 @@
+"""Keeps the last state and events of ended memberships, for clients that have missed them.
+
+A dead connection can look alive for a minute, so every close and removal leaves an *ending*. It refers to
+bytes that are already packed, and stays in memory. It is also stored, to survive a failover, only if one of
+its viewers is known to be offline.
+
+This is a bounded cache. The reason for the end is stored with the session (`sessions.room_resumes`), and a
+client whose ending is gone gets that reason after a gap.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from itertools import count
+from math import inf
+from typing import ClassVar
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import BOT_ROLE, ENDING_EVENT_BYTES, ENDINGS_BYTES, OBJECT_BYTES
+from connserver.protocol.ids import partition_of
+from connserver.protocol.records import Row, pack_record
+from partition.features.core import Core
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer, key_of
+from partition.features.sync.grid import View
+from partition.features.sync.room_states import RoomStates
+from partition.features.sync.snapshots import Snapshot
+from partition.kernel.event_log import last_within
+from partition.kernel.system_objects import StoredRecord
+from partition.kernel.turn import TURN_BYTES
+from partition.objects.erased_user import ErasedUser
+
+VIEWER_BYTES = 400
+EVENT_BYTES = 40
+"""The approximate memory of a viewer with its index entry, and of an event without its data."""
+
+
+class FormerViewer(Row):
+    """What decides the part of the last state that a session sees. The fields are those of `Viewer`."""
+
+    number: int
+    roles: frozenset[str]
+    view: View | None
+
+
+class Ending(StoredRecord):
+    """A room at the time `at`, when the sessions in `viewers` were removed. `events` end with `last`."""
+
+    KIND: ClassVar[str] = "cs.room.ending"
+
+    room: str
+    secret: str
+    at: float
+    last: int
+    events: list[bytes]
+    state: Snapshot | None
+    viewers: dict[int, FormerViewer]
+
+    @property
+    def size(self) -> int:
+        """Its approximate size in memory."""
+        size = VIEWER_BYTES * len(self.viewers) + EVENT_BYTES * len(self.events) + sum(map(len, self.events))
+        if self.state is not None:
+            size += len(self.state.image.data or b"") + len(self.state.fast)
+        return size
+
+
+class _Index:
+    """Endings by an ID, oldest first, and by (room, session, number of the join)."""
+
+    def __init__(self) -> None:
+        self.by_id: OrderedDict[int, Ending] = OrderedDict()
+        self.by_viewer: dict[tuple[str, int, int], Ending] = {}
+        self.size = 0
+
+    def add(self, key: int, ending: Ending) -> None:
+        self.by_id[key] = ending
+        self.size += ending.size
+        for session, viewer in ending.viewers.items():
+            self.by_viewer[ending.room, session, viewer.number] = ending
+
+    def remove(self, key: int) -> None:
+        ending = self.by_id.pop(key)
+        self.size -= ending.size
+        for session, viewer in ending.viewers.items():
+            self.by_viewer.pop((ending.room, session, viewer.number), None)
+
+    def oldest(self) -> int:
+        return next(iter(self.by_id))
+
+
+class Endings:
+    """The endings of a group's rooms."""
+
+    def __init__(self, core: Core, states: RoomStates) -> None:
+        self._core = core
+        self._states = states
+        self._stored = _Index()
+        self._unstored = _Index()
+        self._serials = count()
+        core.rooms.events_erased.connect(self._erase)
+
+    def load(self) -> None:
+        """Load the stored endings."""
+        for oid, ending in sorted(self._core.objects.all(Ending), key=lambda item: item[1].at):
+            self._stored.add(oid, ending)
+
+    def find(self, room: str, session: int, number: int) -> Ending | None:
+        """Return the ending of the membership whose last join has this number."""
+        key = room, session, number
+        return self._stored.by_viewer.get(key) or self._unstored.by_viewer.get(key)
+
+    def record(self, room: Room, viewers: Iterable[Viewer]) -> None:
+        """Send the last state to viewers that are about to be removed, and keep it for them."""
+        if room.watched:
+            return  # it has no events, and its watchers may not be allowed to see the present state
+        self._states.flush(room)
+        core = self._core
+        clients = [viewer for viewer in viewers if BOT_ROLE not in viewer.roles]
+        if not clients or core.dispatcher.level < FeatureLevel.DEPARTURES:
+            return
+        _, events = room.history.since(min(viewer.since or 0 for viewer in clients))
+        ending = Ending(
+            room=room.name,
+            secret=room.secret,
+            at=core.turn.now,
+            last=room.history.last,
+            events=last_within(events, ENDING_EVENT_BYTES),
+            state=self._states.snapshot(room),
+            viewers={each.session: FormerViewer(each.number, each.roles, each.view) for each in clients},
+        )
+        is_missed = any(viewer.binding == NOT_CONNECTED for viewer in clients)
+        if is_missed and self._can_store(ending.size):
+            oid = core.objects.allocate(partition_of(room.oid))
+            core.objects.put(oid, ending)
+            self._stored.add(oid, ending)
+            return
+        self._unstored.add(next(self._serials), ending)
+        while self._unstored.size > ENDINGS_BYTES:
+            self._unstored.remove(self._unstored.oldest())
+
+    def _can_store(self, size: int) -> bool:
+        core = self._core
+        if size > OBJECT_BYTES or self._stored.size + size > ENDINGS_BYTES:
+            return False
+        if core.turn.size > TURN_BYTES:
+            return False
+        return core.dispatcher.memory is None or core.dispatcher.memory.has_room(core.store.size)
+
+    def next_expiry(self) -> float:
+        """Return when `expire` next has work, or infinity."""
+        if not (self._stored.size or self._unstored.size):
+            return inf
+        return min(self._first_expiry(self._stored), self._first_expiry(self._unstored))
+
+    def expire(self) -> None:
+        """Drop the endings whose sessions have returned or expired by now."""
+        for index in (self._stored, self._unstored):
+            while self._first_expiry(index) <= self._core.turn.now:
+                self._drop(index, index.oldest())
+
+    def _first_expiry(self, index: _Index) -> float:
+        if not index.by_id:
+            return inf
+        at = index.by_id[index.oldest()].at
+        return at + self._core.stops.seconds_since(at) + self._core.sessions.longest_absence_s
+
+    def _erase(self, user: ErasedUser) -> None:
+        """Drop the endings that mention an erased user."""
+        for index in (self._stored, self._unstored):
+            for key, ending in list(index.by_id.items()):
+                data = pack_record(ending)
+                member_key = key_of(user.user, user.name, ending.secret)
+                if user.is_named_in(data) or (ending.secret and member_key.encode() in data):
+                    self._drop(index, key)
+
+    def _drop(self, index: _Index, key: int) -> None:
+        index.remove(key)
+        if index is self._stored:
+            self._core.objects.delete(key, Ending.KIND)

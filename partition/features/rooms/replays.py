@@ -1,0 +1,131 @@
+"""Sends a resuming client what it has missed of a room: events, and the ends of its memberships."""
+
+from __future__ import annotations
+
+from connserver.cluster.messages import OutputKind
+from connserver.protocol.model import Message
+from connserver.protocol.records import replace
+from connserver.protocol.watch_rooms import is_watch_room
+from partition.features.core import Core
+from partition.features.rooms.endings import Ending, Endings
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer, key_of
+from partition.features.sessions.initial_state_rates import InitialStateRates
+from partition.kernel.turn import TURN_BYTES
+from partition.messages.operations import Binding, Departure, Resume
+
+SINCE_JOIN = -1
+"""A placeholder `seq` for a client that did not report which of the room's events it has."""
+
+
+class Replays:
+    """Replays from the histories of rooms, and from their `endings`."""
+
+    def __init__(self, core: Core, endings: Endings, rates: InitialStateRates) -> None:
+        self._dispatcher = core.dispatcher
+        self._turn = core.turn
+        self._endings = endings
+        self._rates = rates
+
+    def send_events(self, room: Room, viewer: Viewer, seen: int) -> None:
+        """Send the events after `seen`, and `room.gap` for those that are no longer available."""
+        first = viewer.since or 0
+        newest = room.history.last
+        if seen > newest:
+            # The client saw a deleted room of the same name, and must restart its count.
+            self._send(viewer.binding, {"msg": "room.anew", "room": room.name, "seq": first})
+        if seen > newest or seen == SINCE_JOIN:
+            seen = first
+        lost, events = room.history.since(seen)
+        self._send_gap(viewer.binding, room.name, seen, seen + lost)
+        self._send_packed(viewer.binding, events)
+        self._rates.add(viewer.user, sum(map(len, events)))
+
+    def send_departures(self, resume: Resume, room: Room | None) -> Resume:
+        """Replay the memberships whose ends the client has missed. Returns the resume as it stands then."""
+        for departure in _missed(resume, room):
+            size_before = self._turn.size
+            self._send_departure(resume, departure)
+            self._rates.add(resume.user, self._turn.size - size_before)
+            if resume.seq is not None:
+                resume = replace(resume, seq=SINCE_JOIN, has_nothing=True)
+        return resume
+
+    def _send_departure(self, resume: Resume, departure: Departure) -> None:
+        ending = self._endings.find(resume.room, resume.session, departure.number)
+        if self._turn.size > TURN_BYTES:
+            ending = None  # one resume can have many departures, and its log entry must stay bounded
+        last = departure.last or 0
+        if ending is not None:
+            last = max(last, ending.last)
+        has_state = self._send_last_state(resume, departure, ending, last)
+        if resume.seq is not None:
+            seen = departure.since if resume.seq == SINCE_JOIN else resume.seq
+            if ending is not None:
+                before_first = ending.last - len(ending.events)
+                self._send_gap(resume.binding, resume.room, seen, before_first)
+                self._send_packed(resume.binding, ending.events[max(0, seen - before_first) :])
+                seen = max(seen, ending.last)
+            is_last_unknown = ending is None and departure.last is None
+            if is_last_unknown or not has_state:
+                # Libraries report only gaps of events, so whatever else is lost counts as one more.
+                last = max(last, seen) + 1
+            self._send_gap(resume.binding, resume.room, seen, last)
+        self._send(resume.binding, {"msg": "room.left", "room": resume.room, "reason": departure.reason})
+
+    def _send_last_state(
+        self, resume: Resume, departure: Departure, ending: Ending | None, last: int
+    ) -> bool:
+        """Send the state at the end of a membership. Returns False if there was one, and it is lost."""
+        kind = self._dispatcher.plugins.room_kind(resume.room).kind
+        if kind is None and not is_watch_room(resume.room):
+            return True
+        seq = departure.since + departure.history if resume.has_nothing else last
+        message: Message = {"msg": "room.shared", "room": resume.room, "seq": seq, "all": True}
+        state = None
+        if kind is not None and ending is not None and ending.state is not None:
+            former = ending.viewers[resume.session]
+            viewer = Viewer(0, resume.session, resume.user, resume.name, resume.binding)
+            viewer.roles = former.roles & resume.roles
+            viewer.view = former.view
+            key = message["key"] = key_of(resume.user, resume.name, ending.secret)
+            state = ending.state.seen_by(kind, viewer, key)
+        # A join completes only with a full state, so an empty one must do if the real one is lost.
+        if state is not None or resume.has_nothing:
+            self._send(resume.binding, {**message, "set": state or {}})
+        return state is not None
+
+    def _send_gap(self, binding: Binding, room: str, after: int, last: int) -> None:
+        if after < last:
+            self._send(binding, {"msg": "room.gap", "room": room, "from": after + 1, "to": last})
+
+    def _send_packed(self, binding: Binding, events: list[bytes]) -> None:
+        gateway, connection = binding
+        for body in events:
+            self._turn.output(gateway, [connection], OutputKind.EVENT, body)
+
+    def _send(self, binding: Binding, message: Message) -> None:
+        self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
+
+
+def _missed(resume: Resume, room: Room | None) -> list[Departure]:
+    """Return the departures from that of the membership in which the client still is.
+
+    A client names only a room and a `seq`. If the session has been in that room several times, it means the
+    newest membership that has that `seq`, but none after an end that it was never sent.
+    """
+    seen = resume.seq
+    if seen is None or seen == SINCE_JOIN:
+        return resume.departures
+    has_seq: list[bool] = []
+    for departure in resume.departures:
+        has_seq.append(departure.last is None or departure.since <= seen <= departure.last)
+        if departure.sent_to == NOT_CONNECTED:
+            break
+    else:
+        if resume.is_member and room is not None and resume.session in room.viewers:
+            since = room.viewers[resume.session].since or 0
+            has_seq.append(since <= seen <= room.history.last)
+        elif resume.is_member:
+            return []  # the newest membership has just ended too, and the session will ask again
+    matches = [position for position, is_match in enumerate(has_seq) if is_match]
+    return resume.departures[max(matches, default=len(has_seq) - 1) :]

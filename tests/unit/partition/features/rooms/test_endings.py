@@ -1,0 +1,198 @@
+"""A membership has an exact beginning and end on the player's screen, whenever the connection is cut."""
+
+import pytest
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import DEPARTURES_PER_SESSION
+from partition.features.rooms import endings
+from tests.support.screens import Screen, new_mesh
+
+ENDS = [("close", "closed"), ("leave bob", "removed")]
+LAST_STATE = {"winner": "ann", "hands": {"bob": "ace of bob"}, "laps": {"ann": 3}, "starters": []}
+
+
+class Scene:
+    def __init__(self, seed=0, name="table:1"):
+        self.mesh = new_mesh(seed=seed)
+        self.ann = Screen(self.mesh, "ann")
+        self.bob = Screen(self.mesh, "bob")
+        self.name = self.ann.join(name).name
+
+    def finish(self, script):
+        self.ann.call("table.do", room=self.name, script=script, winner="ann")
+
+    def fail_over(self):
+        for group in range(self.mesh.groups):
+            self.mesh.crash(group)
+
+    @property
+    def stored(self):
+        return [image for image in self.mesh.images() if image.kind == endings.Ending.KIND]
+
+
+@pytest.mark.parametrize(("end", "reason"), ENDS)
+def test_a_connected_player_gets_the_last_state_of_a_timer(end, reason):
+    scene = Scene()
+    room = scene.bob.join(scene.name)
+    scene.ann.call("table.later", room=scene.name, script=end, winner="ann")
+    scene.mesh.tick(1.1)
+    scene.mesh.drain()
+    assert scene.bob.story == ["+bob", reason]
+    assert room.shared == LAST_STATE
+    assert not scene.stored, "nothing is stored while everybody is connected"
+
+
+@pytest.mark.parametrize(("end", "reason"), ENDS)
+@pytest.mark.parametrize("absence", ["unnoticed", "offline", "failover"])
+def test_an_absent_player_gets_the_end_once(absence, end, reason):
+    scene = Scene()
+    bob = scene.bob
+    room = bob.join(scene.name)
+    bob.is_deaf = True
+    if absence != "unnoticed":
+        bob.drop()
+    scene.finish(f"send result, {end}, send secret")
+    if absence == "failover":
+        scene.fail_over()
+    scene.mesh.tick(110)
+    bob.resume()
+    bob.resume()
+    assert bob.story == ["+bob", "result", reason]
+    assert room.shared == LAST_STATE
+
+
+@pytest.mark.parametrize("script", ["close", "send result, close"])
+def test_a_lost_ending_is_a_gap_with_the_true_reason(script):
+    scene = Scene()
+    scene.bob.join(scene.name)
+    scene.bob.is_deaf = True
+    scene.finish(script)
+    scene.fail_over()
+    scene.bob.resume()
+    assert scene.bob.story == ["+bob", "gap", "closed"]
+
+
+@pytest.mark.parametrize("history", [0, 1, 9])
+def test_a_cut_join_loses_no_event(history):
+    scene = Scene()
+    scene.finish("send before")
+    scene.bob.is_deaf = True
+    scene.bob.start("room.join", room=scene.name, history=history)
+    scene.mesh.drain()
+    scene.finish("send after")
+    scene.bob.resume()
+    past = {0: [], 1: ["before"], 9: ["+ann", "before"]}[history]
+    assert scene.bob.story == [*past, "+bob", "after"]
+
+
+def test_a_player_who_is_added_again_while_offline_sees_each_membership():
+    scene = Scene()
+    scene.bob.join(scene.name)
+    scene.bob.drop()
+    for script in ("send a, close", "join bob, send b", "close", "join bob, send c"):
+        scene.ann.call("game.direct", name=scene.name, script=script)
+    scene.bob.resume()
+    assert [text for text in scene.bob.story if text != "+bob"] == ["a", "closed", "b", "closed", "c"]
+
+
+def test_rooms_beyond_the_list_of_a_resume_repeat_nothing_and_end():
+    scene = Scene()
+    bob = scene.bob
+    rooms = [bob.join(f"table:{number:0100}") for number in range(30)]
+    bob.is_deaf = True
+    scene.ann.call("game.direct", name=rooms[-1].name, script="close")
+    bob.resume()
+    assert bob.story == ["+bob"] * 30 + ["gap", "closed"]
+
+
+def test_what_is_kept_is_bounded_and_expires(monkeypatch):
+    monkeypatch.setattr(endings, "ENDINGS_BYTES", 2_000)
+    scene = Scene()
+    scene.bob.drop()
+    for _ in range(DEPARTURES_PER_SESSION + 5):
+        scene.finish("join bob, leave bob")
+    assert 0 < len(scene.stored) < 5
+    scene.bob.resume()
+    assert scene.bob.story.count("removed") == DEPARTURES_PER_SESSION
+    assert 0 < scene.bob.story.count("+bob") < 5
+    scene.fail_over()
+    scene.mesh.tick(1)
+    for _ in range(7):
+        scene.mesh.tick(30)
+    assert not scene.stored
+
+
+def test_an_erasure_drops_the_endings_that_name_its_user():
+    scene = Scene()
+    scene.bob.join(scene.name)
+    scene.bob.drop()
+    scene.finish("send private, close")
+    home = scene.mesh.members[scene.mesh._home(scene.ann.connection)]
+    with home.event():
+        home.session_services.erasures.begin("ann")
+    scene.mesh.tick(0.1)
+    scene.mesh.drain()
+    scene.bob.resume()
+    assert scene.bob.story == ["+bob", "gap", "closed"]
+    assert not scene.stored
+
+
+def test_before_an_upgrade_is_finished_nothing_is_stored_and_no_join_hangs():
+    scene = Scene()
+    for group in scene.mesh.members:
+        group.dispatcher.level = FeatureLevel.RESTORES
+    ticket = scene.bob.start("room.join", room=scene.name)
+    scene.bob.drop()
+    scene.finish("close")
+    scene.bob.resume()
+    assert scene.bob.answers[ticket].result.code == "removed"
+    assert not scene.stored
+
+
+def play_with_cuts(seed, asked):
+    """Cut Bob's line at random moments from his join to its end, while all messages take any time."""
+    scene = Scene(seed, asked)
+    mesh = scene.mesh
+    bob = scene.bob
+    dice = mesh.dice
+    cuts_left = 3
+
+    def disturb():
+        nonlocal cuts_left
+        mesh.deliver()
+        if dice.random() > 0.25:
+            return
+        if bob.is_deaf:
+            bob.begin_resume()
+        elif cuts_left and bob.is_ready:
+            cuts_left -= 1
+            bob.is_deaf = True
+            if dice.random() < 0.5:
+                mesh.drop(bob)
+
+    ticket = bob.start("room.join", room=asked)
+    (room,) = (room for group in mesh.members for room in group.rooms.all())
+    while len(room.users) < 2:
+        disturb()
+    end, reason = dice.choice(ENDS)
+    for script in ("send a", "send b", f"send c, {end}"):
+        scene.ann.start("game.direct", name=scene.name, script=script)
+        for _ in range(dice.randrange(4)):
+            disturb()
+    for _ in range(20):
+        disturb()
+    if bob.is_deaf:
+        bob.begin_resume()
+    mesh.drain()
+    greeting = ["+bob"] if room.kind else []
+    assert bob.seen[bob.answers[ticket].room] == [*greeting, "a", "b", "c", reason], seed
+    assert not bob.session.rooms, seed
+    assert "bob" not in room.names(), seed
+
+
+@pytest.mark.slow(after=3)
+@pytest.mark.parametrize("kind", ["table", "table:", "plain"])
+@pytest.mark.parametrize("first_seed", range(0, 400, 20))
+def test_random_cuts_lose_and_repeat_nothing(first_seed, kind):
+    for seed in range(first_seed, first_seed + 20):
+        play_with_cuts(seed, kind if kind == "table" else f"{kind}{seed}")
