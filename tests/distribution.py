@@ -39,7 +39,7 @@ WITHOUT_CLUSTER = (
     "console/test_server.py", "console/page/test_page.py",
 )  # fmt: skip
 QUIET = (
-    "clients/", "install/", "integration/test_client", "integration/test_npm_package.py",
+    "clients/test_", "install/", "integration/test_client", "integration/test_npm_package.py",
     "integration/test_bad_disks.py", "integration/test_gossip",
     "integration/test_archive", "integration/test_backup.py", "integration/test_reset.py",
     "integration/test_storage", "integration/test_two_clusters.py",

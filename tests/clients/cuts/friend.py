@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, Literal
 
 from connserver.client import Client, Room, RoomMessage
 from connserver.errors import ClientError
@@ -95,9 +95,9 @@ class Friend:
         )
         versions.append(state if is_open else "removed")
 
-    async def wait_for_expiry(self) -> None:
-        while (await self._client.call("friend.find", player=f"user:{self._player}"))["has_session"]:
-            await asyncio.sleep(0.5)
+    async def wait_until_player_lacks(self, what: Literal["session", "connection"]) -> None:
+        while (await self._client.call("friend.find", player=f"user:{self._player}"))[what]:
+            await asyncio.sleep(0.2)
 
     async def read_truth(self) -> Truth:
         journal = await self._client.call("journal.read", journal=f"journal:{self._player}")

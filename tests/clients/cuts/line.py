@@ -27,7 +27,7 @@ class Cut:
 
 
 class Line:
-    def __init__(self, gateways: list[tuple[str, int]], lag_s: float, trace: Trace) -> None:
+    def __init__(self, gateways: list[tuple[str, int]], lag_s: float, trace: Trace, name: str = "") -> None:
         self.url = ""
         self.cuts_made = 0
         self.longest_outage_s = 0.0
@@ -35,6 +35,7 @@ class Line:
         self._gateways = itertools.cycle(gateways)
         self._lag_s = lag_s
         self._trace = trace
+        self._name = name
         self._cuts: list[Cut] = []
         self._passed_bytes = 0
         """How much of the first cut's `after_bytes` is used up."""
@@ -52,6 +53,7 @@ class Line:
             yield
         finally:
             server.close()
+            self.url = ""
             self.go_down()
 
     def schedule(self, cut: Cut) -> None:
@@ -74,17 +76,21 @@ class Line:
         self.come_up()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if not self.url:  # it was accepted just before the server closed
+            writer.close()
+            return
         self._sockets.append(writer)
-        self._connections.append(asyncio.create_task(self._carry(len(self._connections), reader, writer)))
+        label = f"{self._name}{len(self._connections)}"
+        self._connections.append(asyncio.create_task(self._carry(label, reader, writer)))
 
-    async def _carry(self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _carry(self, label: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await self._is_up.wait()
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):  # the gateway may be dead
             far_reader, far_writer = await asyncio.open_connection(*next(self._gateways))
             self._sockets.append(far_writer)
             pumps = [
-                asyncio.create_task(self._pump(f"{number}->", reader, far_writer, is_upstream=True)),
-                asyncio.create_task(self._pump(f"{number}<-", far_reader, writer, is_upstream=False)),
+                asyncio.create_task(self._pump(f"{label}->", reader, far_writer, is_upstream=True)),
+                asyncio.create_task(self._pump(f"{label}<-", far_reader, writer, is_upstream=False)),
             ]
             try:
                 ended, _ = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
@@ -95,7 +101,7 @@ class Line:
                     far_writer.close()
             finally:
                 self._lost_at = self._lost_at or time.monotonic()
-                self._trace.add("CLOSED", str(number))
+                self._trace.add("CLOSED", label)
                 for pump in pumps:
                     pump.cancel()
 

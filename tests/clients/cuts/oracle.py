@@ -30,6 +30,13 @@ def find_faults(player: Player, truth: Truth, history: int) -> Iterator[Fault]:
             yield Fault(f"{place}: {rule}", evidence)
 
 
+def find_kept_seats(page: Player, truth: Truth, ticket: str) -> Iterator[Fault]:
+    """The joins with this ticket follow a leave or logout, so each must have begun a membership."""
+    for join in page.commands:
+        if join.tag == ticket and all(each.ticket != ticket for each in truth.memberships(join.place)):
+            yield Fault(f"{join.place}: a page that is gone keeps the seat", join)
+
+
 def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[Fault]:
     allowed = {"", "session_expired"} if player.expiries else {""}
     if command.place and command.verb in ("call", "leave"):
@@ -125,7 +132,10 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
             numbers.clear()  # the room has ended, and the new session has joined another of the same name
         else:
             yield "an event is from another room"
-    if any(later != earlier + 1 for earlier, later in pairwise(numbers)):
+    jumps = [(earlier, later) for earlier, later in pairwise(numbers) if later != earlier + 1]
+    if view.joins[0].met_expiry and jumps and jumps[0][0] < jumps[0][1] <= membership.first:
+        del jumps[0]  # what precedes it is from a membership of the expired session, which no join returned
+    if jumps:
         yield "events are repeated, swapped or skipped"
     if numbers and numbers[-1] > membership.last:
         yield "an event from after the end arrives"
@@ -152,16 +162,17 @@ def _check_plain_room(player: Player, truth: Truth, history: int) -> Iterator[Fa
     sent = truth.plain_events
     if sum(view.is_open for view in player.views_of("plain")) != truth.plain_members.count(player.name):
         yield Fault("client and server disagree on the membership", truth.plain_members)
-    for number, view in player.views.items():
-        if view.place != "plain":
-            continue
+    for view in player.views_of("plain"):
         start = sent.index(view.events[0]) if view.events and view.events[0] in sent else len(sent)
         end = start + len(view.events)
         if view.events != sent[start:end]:
             yield Fault("events are repeated, swapped or skipped", (view, sent))
         if view.is_given_up:
             continue
-        if truth.plain_owed.get(number) in sent[:start] or (start and history >= len(sent)):
+        join = view.joins[0]
+        owed = [] if join.met_leave or join.met_expiry else join.later_events
+        joined_by = min(map(sent.index, owed), default=len(sent))
+        if start > max(0, joined_by - history):
             yield Fault("the first events are missing", (view, sent))
         if view.is_open and end < len(sent):
             yield Fault("the last events are missing", (view, sent))

@@ -54,6 +54,8 @@ class Plan:
     """What the player's joins ask for."""
     lag_s: float
     steps: list[Step]
+    after_reload: str
+    """How the player gives up the seats after a final page reload: `leave` or `logout`; "" for no reload."""
 
 
 def make_plan(seed: int, *, has_worlds: bool) -> Plan:
@@ -83,7 +85,11 @@ def make_plan(seed: int, *, has_worlds: bool) -> Plan:
         for number, (actor, action) in enumerate(actions)
     ]
     return Plan(
-        places=places, history=random.choice([0, 0, 3, 200]), lag_s=random.choice([0, 0.01]), steps=steps
+        places=places,
+        history=random.choice([0, 0, 3, 200]),
+        lag_s=random.choice([0, 0.01]),
+        steps=steps,
+        after_reload=random.choice(["", "leave", "logout"]),
     )
 
 

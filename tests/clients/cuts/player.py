@@ -26,6 +26,8 @@ from tests.clients.cuts.libraries import Puppet
 from tests.clients.cuts.trace import Trace
 
 JOINS = ("join", "watch", "world")
+ADDRESSES = 8
+"""How often a client is given its line's address. It backs off only after it has tried all."""
 
 
 class Gap(NamedTuple):
@@ -44,6 +46,8 @@ class Command:
     met_leave: bool = False
     """Whether the player left the place meanwhile, after which a library may repeat a join."""
     met_expiry: bool = False
+    later_events: list[str] = field(default_factory=list)
+    """For a join of the plain room, events that the friend has sent after it took effect."""
     ended: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
 
 
@@ -74,6 +78,7 @@ class Player:
         self.commands: list[Command] = []
         self.views: defaultdict[int, View] = defaultdict(View)
         self.expiries = 0
+        self.ended = asyncio.Event()
         self.late_reports: list[str] = []
         """Those about a command or view that had already ended."""
         self._puppet = puppet
@@ -97,6 +102,9 @@ class Player:
         self._puppet.send(player=self.name, id=number, verb=verb, view=view, name=name, fields=fields)
         self.commands.append(Command(verb, place, fields.get("tag") or fields.get("ticket", "")))
         return self.commands[-1]
+
+    async def open(self, user: str, url: str) -> None:
+        await self.start("open", user, gateways=[url] * ADDRESSES).ended.wait()
 
     def leave(self, view: int) -> None:
         place = self.views[view].place
@@ -126,6 +134,8 @@ class Player:
                 each.met_expiry = True
         else:
             self._update_view(self.views[about], kind, value)
+            if kind == "left" and about == 0:
+                self.ended.set()
 
     def _end_command(self, command: Command, kind: str, value: Any) -> None:
         if command.ended.is_set():

@@ -27,8 +27,6 @@ class Truth:
     records: list[dict[str, Any]] = field(default_factory=list)
     plain_events: list[str] = field(default_factory=list)
     plain_members: list[str] = field(default_factory=list)
-    plain_owed: dict[int, str] = field(default_factory=dict)
-    """For each view of the plain room, the first event that the friend sent while the player had it open."""
     village: list[dict[str, Any] | str] = field(default_factory=list)
     """Each version of the watched object: its state, or the reason with which it ends a watch."""
     world_removals: int = 0

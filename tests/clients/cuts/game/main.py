@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
+from connserver import Context, Member, Object, Plugin, Ref, Reply, RoomObject, method, shared
 from connserver.world import Avatar, TileMap, World, nearby, own
 
 plugin = Plugin("cuts", "1", edition=2027)
@@ -37,6 +37,9 @@ class Player(Object):
     tags: list[str] = shared([])
     has_session: bool = False
 
+    def find(self, ctx: Context) -> dict[str, bool]:
+        return {"session": self.has_session, "connection": ctx.online(self)}
+
     @method("player.note")
     def note(self, ctx: Context, tag: str) -> dict[str, str]:
         self.tags.append(tag)
@@ -56,8 +59,8 @@ def end_session(ctx: Context, me: Player) -> None:
 
 
 @plugin.method("friend.find")
-def find(ctx: Context, me: Player, player: Player) -> dict[str, bool]:
-    return {"has_session": player.has_session}
+def find(ctx: Context, me: Player, player: Ref[Player]) -> Reply:
+    return ctx.call(player, Player.find)
 
 
 @plugin.method("friend.note")

@@ -40,7 +40,7 @@ class Player {
       case "world": return this.addView(await view.world(name));
       case "call": return view.call(name, fields);
       case "leave": return view.leave();
-      case "close": return view.close();
+      case "close": return view.close().then(() => this.report("left", 0, ["closed", {}]));
       case "look": return this.views.map(stateOf);
     }
   }

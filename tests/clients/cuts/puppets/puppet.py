@@ -50,7 +50,8 @@ class Player:
             case "leave":
                 return await view.leave()
             case "close":
-                return await view.close()
+                await view.close()
+                return self.report("left", 0, ["closed", {}])
         return [state_of(each) for each in self.views]
 
     def add_view(self, view: Any) -> int:
