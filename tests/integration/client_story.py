@@ -16,7 +16,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from connserver.client import Client, Room
+from connserver.client import Client
 from connserver.protocol.ids import even_groups, format_oid, named_id
 from tests.integration.client_drivers import Driver, Step
 from tests.support.cluster import Cluster
@@ -28,7 +28,7 @@ STEP_S = 90.0
 
 
 class GatewayProxy:
-    """A proxy to a gateway that can be closed, or can hold back the gateway's output.
+    """A proxy to a gateway that can be closed.
 
     A connection breaks after the client has received `most` bytes on it.
     """
@@ -36,7 +36,6 @@ class GatewayProxy:
     def __init__(self, gateway: tuple[str, int]) -> None:
         self.gateway = gateway
         self.is_open = True
-        self.is_mute = False
         self.most = inf
         self.port = 0
         self._passing: set[asyncio.StreamWriter] = set()
@@ -97,8 +96,6 @@ async def _copy(
     with contextlib.suppress(OSError):
         while data := await source.read(65_536):
             if door is not None:
-                if door.is_mute:
-                    continue
                 data = data[: int(min(len(data), max(0, door.most - passed)))]
                 passed += len(data)
             target.write(data)
@@ -157,15 +154,15 @@ class Story:
             case "fray":
                 for door in self.doors[step["as"]]:
                     door.most = step["bytes"]
-            case "cut" | "away" | "back" | "mute" as what:
+            case "away":
                 for door in self.doors[step["as"]]:
-                    door.is_open, door.is_mute, door.most = what != "away", what == "mute", inf
-                    if what in ("cut", "away"):
-                        door.cut()
-                if what == "away":
-                    await self.driver.do({"do": "apart", "as": step["as"]})
-            case "blink":
-                await self._blink(step)
+                    door.is_open = False
+                    door.cut()
+                await self.driver.do({"do": "apart", "as": step["as"]})
+            case "back":
+                for door in self.doors[step["as"]]:
+                    door.is_open = True
+                    door.most = inf
             case "kick":
                 await asyncio.to_thread(self._kick, self.users[step["as"]])
             case "kill":
@@ -174,37 +171,8 @@ class Story:
                 os.kill(self.gateways[f"gw-n1-{index}"], signal.SIGKILL)
             case "crowd":
                 await self._crowd(self.prefix + step["room"], step["count"])
-            case "seen":
-                others = await self._crowd(self.prefix + step["room"], 0)
-                while self.users[step["as"]] not in await others.who():
-                    pass
             case _:
                 await self._drive(step)
-
-    async def _blink(self, step: Step) -> None:
-        """Break the client's connections once a second, while it calls a method and sends to a room without a
-        pause."""
-        name, room = step["as"], self.prefix + step["room"]
-
-        async def cut() -> None:
-            for _ in range(step["cuts"]):
-                await asyncio.sleep(1)
-                for door in self.doors[name]:
-                    door.cut()
-
-        calls = {"do": "repeat", "as": name, "method": step["method"], "count": 20}
-        texts = {"do": "send", "as": name, "room": room, "text": "t", "count": 5}
-        called: list[int] = []
-        sent: list[int] = []
-        cutting = asyncio.create_task(cut())
-        while not cutting.done():
-            for given, found in ((calls, called), (texts, sent)):
-                done = await self.driver.do(given)
-                assert "ok" in done, done
-                found += done["ok"]
-        read = await self.driver.do({"do": "read", "as": name, "room": room, "count": len(sent)})
-        assert called == list(range(1, len(called) + 1))
-        assert sent == [event["seq"] for event in read["ok"]] == list(range(1, len(sent) + 1))
 
     async def _drive(self, step: Step) -> None:
         arguments = {key: value for key, value in step.items() if key not in ("fails", "later")}
@@ -248,13 +216,12 @@ class Story:
             group = even_groups(GROUPS).of(oid)
             assert admin.ask("worker.kick", group=group, oid=format_oid(oid))["sessions"] == 1
 
-    async def _crowd(self, room: str, count: int) -> Room:
+    async def _crowd(self, room: str, count: int) -> None:
         if self.crowd is None:
             gateways = [f"{host}:{port}" for host, port in self.cluster.gateways]
             self.crowd = await Client(*gateways, user=self.prefix + "crowd", patience_s=STEP_S).open()
         joined = await self.crowd.join(room)
         await asyncio.gather(*(joined.send(text=str(number)) for number in range(count)))
-        return joined
 
 
 def check(step: Step, result: Step) -> None:

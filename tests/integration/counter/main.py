@@ -71,10 +71,6 @@ class Table(RoomObject):
     def deal(self, ctx: Context, member: Member, count: int) -> None:
         self.cards = list(range(count))
 
-    @method("table.end")
-    def end(self, ctx: Context, member: Member) -> None:
-        ctx.room().close()
-
 
 @plugin.room("pair", members=(2, 2), by=["mode"])
 class Pair(RoomObject):
