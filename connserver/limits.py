@@ -467,3 +467,10 @@ CLIENT_LOGOUT_S = 2.0
 itself."""
 PAGE_BYTES = 64 << 20
 """Largest static file that is compressed or decoded on demand, because the result is kept in memory."""
+
+RELAY_BYTES_FACTOR = 4
+"""A connection that has received a datagram of a `Relay` may send this multiple of `bytes_per_s`.
+
+A host uploads its whole match. The changing numbers of eight players at 144 frames per second nearly fill the
+default limit by themselves, so no compression would be enough.
+"""

@@ -44,14 +44,16 @@ class ClientRates(Struct, frozen=True):
 class Allowance:
     """The token buckets of one client, for messages and for bytes.
 
-    Bytes may become negative, because they are subtracted after they were read.
+    Bytes may become negative, because they are subtracted after they were read. `bytes_factor` multiplies
+    their rate and their burst.
     """
 
-    __slots__ = ("bytes", "messages", "refilled_at")
+    __slots__ = ("bytes", "bytes_factor", "messages", "refilled_at")
 
     def __init__(self, rates: ClientRates, now: float) -> None:
         self.messages = rates.messages_per_s * rates.burst
         self.bytes = rates.bytes_per_s * rates.burst
+        self.bytes_factor = 1
         self.refilled_at = now
 
     def refill(self, rates: ClientRates, now: float) -> None:
@@ -61,11 +63,12 @@ class Allowance:
             return
         self.refilled_at = now
         self.messages = min(self.messages + passed * rates.messages_per_s, rates.messages_per_s * rates.burst)
-        self.bytes = min(self.bytes + passed * rates.bytes_per_s, rates.bytes_per_s * rates.burst)
+        bytes_per_s = rates.bytes_per_s * self.bytes_factor
+        self.bytes = min(self.bytes + passed * bytes_per_s, bytes_per_s * rates.burst)
 
     def wait_s(self, rates: ClientRates) -> float:
         """Seconds until the next message may be processed; 0 if it may be now."""
-        wait = -self.bytes / rates.bytes_per_s if self.bytes < 0 else 0.0
+        wait = -self.bytes / (rates.bytes_per_s * self.bytes_factor) if self.bytes < 0 else 0.0
         if self.messages < 1:
             wait = max(wait, (1 - self.messages) / rates.messages_per_s)
         return wait

@@ -15,7 +15,7 @@ from connserver.cluster.messages import Bound, Closing, OutputKind, Outputs, Req
 from connserver.cluster.messages.streams import read_login
 from connserver.cluster.messages.updates import read_update
 from connserver.errors import ClientError, WireError
-from connserver.limits import NEW_USER_LIMIT
+from connserver.limits import NEW_USER_LIMIT, RELAY_BYTES_FACTOR
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import Message, pack, unpack, unpack_trusted
 from connserver.protocol.records import record_reader
@@ -296,6 +296,8 @@ class Distribution:
         self._counts.payloads += len(targets)
 
     def _datagram(self, number: int, body: bytes) -> None:
+        if (client := self._clients.get(number)) is not None:
+            client.machine.allowance.bytes_factor = RELAY_BYTES_FACTOR
         writer = self._writers.get(number)
         if writer is not None and not writer.is_blocked:
             writer.send(unpack_trusted(body))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver import __version__
 from connserver.errors import ClientError
-from connserver.limits import LARGEST_INTEGER, PROTOCOL_VERSION, Limits
+from connserver.limits import LARGEST_INTEGER, PROTOCOL_VERSION, RELAY_BYTES_FACTOR, Limits
 from connserver.protocol.conversion import convert
 from connserver.protocol.model import Message, Value
 
@@ -34,6 +34,7 @@ def hello_fields(
         "message_bytes": limits.message_bytes,
         "messages_per_s": limits.messages_per_s,
         "bytes_per_s": limits.bytes_per_s,
+        "relay_bytes_per_s": limits.bytes_per_s * RELAY_BYTES_FACTOR,
         "burst": limits.burst,
         "fields": limits.fields,
         "nesting_levels": limits.nesting_levels,

@@ -365,3 +365,18 @@ def test_datagrams_for_a_blocked_client_are_dropped() -> None:
     reader.protocol.resume_writing()
     gateway.output(OutputKind.DATAGRAM, [reader], pack(datagram | {"peer": 3}))
     assert [message["peer"] for message in reader.read()] == [3]
+
+
+def test_only_the_receiver_of_a_datagram_gets_the_byte_rate_of_a_relay() -> None:
+    gateway = Gateway()
+    peer = Reader(gateway)
+    other = Reader(gateway)
+    datagram: Any = {"msg": "room.datagram", "room": "relay:k3", "peer": 2, "data": b"abc"}
+    gateway.output(OutputKind.DATAGRAM, [peer], pack(datagram))
+    rates = gateway.parts.context.rates
+    for reader, bytes_per_s in ((peer, 262_144), (other, 65_536)):
+        allowance = reader.protocol.machine.allowance
+        allowance.bytes = -bytes_per_s
+        assert allowance.wait_s(rates) == 1
+        allowance.refill(rates, allowance.refilled_at + 2)
+        assert allowance.bytes == pytest.approx(bytes_per_s)
