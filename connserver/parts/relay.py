@@ -8,6 +8,8 @@ Stored events would cost a commit for each packet, and still not be enough: a se
 which is a few seconds of a game.
 
 Invariant: a peer ID belongs to one session, and only that session sends or receives under it.
+
+The host sees only peers. A member who does not become one therefore loses its seat after `CONNECT_S`.
 """
 
 from __future__ import annotations
@@ -15,10 +17,13 @@ from __future__ import annotations
 import zlib
 from typing import Final, Literal, TypedDict
 
-from connserver import ClientError, Context, Member, Plugin, Refused, RoomObject, method, shared
+from connserver import ClientError, Context, Member, Object, Plugin, Ref, Refused, RoomObject, method, shared
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.invitations import Invitations
 from connserver.parts.part import Part
+from connserver.plugin.context import Timer
+from connserver.protocol.private_rooms import Privacy, initial_privacy
 
 HOST: Final = 1
 MAX_PEER_ID: Final = 2**31 - 1
@@ -27,17 +32,27 @@ MAX_MODE_CHARS: Final = 64
 MAX_DATAGRAM_BYTES: Final = 2_600
 """One datagram fits into an input in Base64, even if it cannot be compressed."""
 MAX_BATCH_BYTES: Final = 16_384
-"""The size of the datagrams in one input of the host, after decompression."""
+"""The size of the datagrams in one input, after decompression."""
 RETIRED_IDS: Final = 1_024
 """How many IDs of former peers a match keeps from being used again."""
 HOST_ANSWER_S: Final = 5.0
 """A host that does not react to a new client for this long, as in a hidden tab, gets no further ones."""
+CONNECT_S: Final = 30.0
+"""The time between a join and `relay.connect`. By default, a host waits as long for a silent peer."""
+BARRED_S: Final = 600.0
+"""How long a public match refuses a player whom it has kicked."""
+MAX_BARRED: Final = 128
+MAX_FORMER_PEERS: Final = 8
 
 
 class ConnectedPeer(TypedDict):
-    """The caller's peer ID: 1 for the host, or 0 if the call has ended the caller's own earlier match."""
+    """The caller's peer ID: 1 for the host, or 0 if the call has ended the caller's own earlier match.
+
+    `version` is 2 if every server has `relay.send` and `relay.bar`, and otherwise 1.
+    """
 
     peer: int
+    version: int
 
 
 class Relay(Part):
@@ -80,12 +95,29 @@ class Relay(Part):
         sessions: dict[str, str] = {}  # by peer ID; they exceed the range of an `int` field
         retired: list[int] = []
         max_clients: int = MAX_PLAYERS
+        barred: dict[str, float] = {}  # the ID of a user or of its peer → until when
 
         # --- membership ---
 
         def on_create(self, ctx: Context) -> None:
             if len(self.mode) > MAX_MODE_CHARS:
                 raise Refused("bad_mode", f"a mode can have at most {MAX_MODE_CHARS} characters")
+
+        def on_join(self, ctx: Context, member: Member, former_peers: list[int] | None = None) -> None:
+            """`former_peers` are the latest peer IDs of a game that logs in as a new user each time."""
+            recent_peers = (former_peers or [])[-MAX_FORMER_PEERS:]
+            if any(self.barred.get(str(key), 0) > ctx.now for key in [member.user, *recent_peers]):
+                raise Refused("removed", "this match has removed the player: join another")
+            if self.peers:
+                self._await_connect(ctx, member)
+
+        def _await_connect(self, ctx: Context, member: Member) -> None:
+            if ctx.level >= FeatureLevel.DEPARTURES:  # 0.8.0 does not have the callback
+                _seat_timer(ctx, member).set(self.miss_connect, after_s=CONNECT_S, user=member.user)
+
+        def miss_connect(self, ctx: Context, user: Ref[Object]) -> None:
+            self._bar(ctx, [str(user)])
+            ctx.room().leave(user)
 
         @method("relay.connect", rate_hz=2)
         def connect(
@@ -102,6 +134,9 @@ class Relay(Part):
                 if role == "client":
                     raise Refused("closed", "this match has no host")
                 self.max_clients = max_clients
+                for other in ctx.room().members():
+                    if other.key != member.key:
+                        self._await_connect(ctx, other)
                 return self._add_peer(ctx, member, HOST)
             if role == "host":
                 raise Refused("has_host", "this match already has a host")
@@ -110,7 +145,7 @@ class Relay(Part):
                     raise Refused("is_host", "this player hosts the match: log in as another player")
                 # Matchmaking has returned a restarted host to its match, whose state is gone.
                 ctx.room().close()
-                return {"peer": 0}
+                return _connected(ctx, 0)
             self._retire_peer_of(member)
             self._check_new_client(peer)
             if not self.awaits_host:
@@ -131,18 +166,43 @@ class Relay(Part):
         def _add_peer(self, ctx: Context, member: Member, peer: int) -> ConnectedPeer:
             self.peers[str(peer)] = member.key
             self.sessions[str(peer)] = str(ctx.session)
+            _seat_timer(ctx, member).cancel()
             self._update_listing(ctx)
-            return {"peer": peer}
+            return _connected(ctx, peer)
 
         @method("relay.remove")
-        def remove(self, ctx: Context, member: Member, peer: int) -> None:
+        def remove(self, ctx: Context, member: Member, peer: int, bars: bool = True) -> None:
             """Remove a peer with all sessions of its player. A client can remove only itself."""
+            removed = self._member_of(ctx, peer)
             if not self._is_caller(ctx, peer):
                 self._require_caller(ctx, HOST)
-            if removed := self._member_of(ctx, peer):
+                # A host of version 1 does not say why it removes a client. One that is offline has timed out.
+                if bars and removed and removed.online:
+                    self.bar(ctx, member, peer)
+            if removed:
                 ctx.room().leave(removed.user)
 
+        @method("relay.bar")
+        def bar(self, ctx: Context, member: Member, peer: int) -> None:
+            """For the host: keep a client from returning to this public match.
+
+            A kick begins with this, because a client that reads its farewell may leave before it is removed.
+            """
+            self._require_caller(ctx, HOST)
+            if kicked := self._member_of(ctx, peer):
+                self._bar(ctx, [str(kicked.user), str(peer)])
+
+        def _bar(self, ctx: Context, keys: list[str]) -> None:
+            if ctx.level < FeatureLevel.DEPARTURES:
+                return
+            if initial_privacy(self.named) != Privacy.PUBLIC:
+                return  # as with ENet, a player who has failed the game's own authentication can try again
+            self.barred.update(dict.fromkeys(keys, ctx.now + BARRED_S))
+            for key in sorted(self.barred, key=self.barred.__getitem__)[:-MAX_BARRED]:
+                del self.barred[key]
+
         def on_leave(self, ctx: Context, member: Member) -> None:
+            _seat_timer(ctx, member).cancel()
             if self.peers.get(str(HOST)) == member.key:
                 ctx.room().close()
             else:
@@ -199,30 +259,47 @@ class Relay(Part):
 
         # --- datagrams ---
 
+        @method("relay.send", fast=True)
+        def send(self, ctx: Context, member: Member, peer: int, sizes: dict[str, int], data: bytes) -> None:
+            """Forward datagrams of `peer`. `sizes` has their sizes by receiver, in their order in `data`.
+
+            They are compressed together with zlib, because the engine repeats a packet for each player.
+            """
+            self._require_caller(ctx, peer)
+            for receiver, size in sizes.items():
+                _check_size(size, MAX_DATAGRAM_BYTES)
+                if peer != HOST and receiver != str(HOST):
+                    raise Refused("wrong_peer", "a client can send only to its host")
+            batch = _decompress(data, sum(sizes.values()))
+            start = 0
+            for receiver, size in sizes.items():
+                if receiver in self.sessions:  # a client may have left while this was in flight
+                    client = int(receiver) if peer == HOST else peer
+                    self._forward(ctx, int(receiver), client, batch[start : start + size])
+                start += size
+
         @method("relay.to_host", fast=True)
         def to_host(self, ctx: Context, member: Member, peer: int, data: bytes) -> None:
-            """Forward a datagram of the client `peer`."""
+            """Version 1 of `relay.send` for a client: one uncompressed datagram."""
             self._require_caller(ctx, peer)
             _check_size(len(data), MAX_DATAGRAM_BYTES)
             self._forward(ctx, HOST, peer, data)
 
         @method("relay.to_clients", fast=True)
         def to_clients(self, ctx: Context, member: Member, sizes: dict[str, int], data: bytes) -> None:
-            """Forward datagrams of the host. `sizes` has their sizes by peer ID, in their order in `data`.
-
-            They are compressed together with zlib, because a host sends all its clients nearly the same.
-            """
-            self._require_caller(ctx, HOST)
-            batch = _decompress(data, sum(sizes.values()))
-            start = 0
-            for peer, size in sizes.items():
-                _check_size(size, MAX_DATAGRAM_BYTES)
-                if peer in self.sessions:  # a client may have left while this was in flight
-                    self._forward(ctx, int(peer), int(peer), batch[start : start + size])
-                start += size
+            """Version 1 of `relay.send` for the host."""
+            self.send(ctx, member, HOST, sizes, data)
 
         def _forward(self, ctx: Context, receiver: int, client: int, data: bytes) -> None:
             ctx.room()._send_datagram(int(self.sessions[str(receiver)]), client, data)
+
+
+def _connected(ctx: Context, peer: int) -> ConnectedPeer:
+    return {"peer": peer, "version": 2 if ctx.level >= FeatureLevel.DEPARTURES else 1}
+
+
+def _seat_timer(ctx: Context, member: Member) -> Timer:
+    return ctx.timer(f"seat-{member.user}")
 
 
 def _check_size(size: int, limit: int) -> None:

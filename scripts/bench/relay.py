@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the latency that the part `Relay` adds, and the server's CPU time for its players.
+"""Measures the latency that the part `Relay` adds, and the CPU time of a host and of the server.
 
     GODOT=~/godot/godot .venv/bin/python scripts/bench/relay.py [--players 100] [--hz 20 60] [--seconds 10]
+    GODOT=~/godot/godot .venv/bin/python scripts/bench/relay.py --host [--release 0.8.0]
 
 First, Godot times the round trip of a reliable RPC at 60 frames per second, over ENet and over the relay,
 both on loopback. This is left out without `GODOT`.
@@ -9,6 +10,12 @@ both on loopback. This is left out without `GODOT`.
 Then bots play in matches of four. Each sends `--hz` times a second: a client 50 bytes to its host, and a host
 200 bytes to each client. The one-way latency includes the bots' own event loop. The CPU time is that of all
 processes of a one-node cluster, including PostgreSQL. Nothing else should run meanwhile.
+
+With `--host`, eight Godot peers play instead, over ENet and over the relay. Each moves a pawn, whose default
+synchronizer sends three changing vectors at 144 frames per second. The figure is the thread's CPU time in one
+peer's `multiplayer.poll()` and in the addon's nodes, as the median of three alternating runs. All peers share
+one process, and their clocks count frames. This needs Linux. `--release` adds the addon of that release, and
+raises `bytes_per_s` so that both addons carry the same packets.
 """
 
 from __future__ import annotations
@@ -33,8 +40,9 @@ from websockets.typing import Subprotocol
 from connserver.cluster.admin_api.status import ProcessSummary
 from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 from connserver.parts.relay import HOST
-from tests.clients.godot import engine, native
+from tests.clients.godot import crowd, engine, native
 from tests.support.cluster import new_cluster
+from tests.support.commits import unpack
 
 HERE = Path(__file__).resolve().parent
 MATCH_SIZE = 4
@@ -42,6 +50,8 @@ CLIENT_BYTES = 50
 HOST_BYTES = 200
 STAMP = struct.Struct("d")
 LAST_ARRIVAL_S = 1.0
+HOST_RUNS = 3
+HOST_RUN_S = 2
 
 
 class Bot:
@@ -79,13 +89,15 @@ class Bot:
             await self.socket.send(json.dumps([self.room, number, *self.next_input()]))
 
     def next_input(self) -> tuple[str, dict[str, Any]]:
-        if self.peer != HOST:
-            self.sent += 1
-            return "relay.to_host", {"peer": self.peer, "data": b64encode(datagram(CLIENT_BYTES)).decode()}
-        sizes = {str(peer): HOST_BYTES for peer in range(HOST + 1, MATCH_SIZE + 1)}
+        if self.peer == HOST:
+            sizes = {str(peer): HOST_BYTES for peer in range(HOST + 1, MATCH_SIZE + 1)}
+            batch = datagram(HOST_BYTES) * len(sizes)
+        else:
+            sizes = {str(HOST): CLIENT_BYTES}
+            batch = datagram(CLIENT_BYTES)
         self.sent += len(sizes)
-        batch = zlib.compress(datagram(HOST_BYTES) * len(sizes))
-        return "relay.to_clients", {"sizes": sizes, "data": b64encode(batch).decode()}
+        data = b64encode(zlib.compress(batch)).decode()
+        return "relay.send", {"peer": self.peer, "sizes": sizes, "data": data}
 
 
 def datagram(size: int) -> bytes:
@@ -122,17 +134,41 @@ def measure_godot(address: str, seconds: int) -> None:
         print(godot.communicate(timeout=2 * seconds + 30)[0])
 
 
+def measure_host(address: str, release: str | None, folder: Path) -> None:
+    transports = {"ENet": ("enet", engine.LIBRARY), "the relay": (address, engine.LIBRARY)}
+    if release:
+        folder.mkdir()
+        unpack(release, folder)
+        transports[f"the addon of {release}"] = address, folder / "clients/godot"
+    results: dict[str, list[crowd.Played]] = {name: [] for name in transports}
+    for _ in range(HOST_RUNS):
+        for name, (server, library) in transports.items():
+            results[name].append(crowd.play(server, seconds=HOST_RUN_S, pace="timed", library=library))
+    for name, runs in results.items():
+        host_ms = statistics.median(run.host_ms for run in runs)
+        client_ms = statistics.median(run.client_ms for run in runs)
+        delivered = min(run.delivered for run in runs)
+        print(f"{name}: {host_ms:.2f} ms per frame on the host, {client_ms:.2f} ms on a client")
+        print(f"  at least {delivered:.1%} of the updates arrived")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--players", type=int, default=100)
     parser.add_argument("--hz", type=int, nargs="+", default=[20, 60])
     parser.add_argument("--seconds", type=int, default=10)
+    parser.add_argument("--host", action="store_true")
+    parser.add_argument("--release")
     options = parser.parse_args()
     if options.players <= 0 or options.players % MATCH_SIZE:
         parser.error(f"--players must be a positive multiple of {MATCH_SIZE}")
-    with new_cluster(nodes=1, groups=1, plugins=[HERE / "relay_game"]) as cluster:
+    limits = "[limits]\nbytes_per_s = 1_000_000\n" if options.release else ""
+    with new_cluster(nodes=1, groups=1, plugins=[HERE / "relay_game"], more=limits) as cluster:
         cluster.up()
         address = f"127.0.0.1:{cluster.ports[0]}"
+        if options.host:
+            measure_host(address, options.release, cluster.folder / "release")
+            return
         if os.environ.get("GODOT"):
             measure_godot(address, options.seconds)
         server = of_cluster(msgspec.convert(cluster.status()["processes"], list[ProcessSummary]))

@@ -1,49 +1,16 @@
-extends Node
-## Plays through a real relay. The arguments are the gateways. It prints each fact as it is established.
+extends "relay_scenario.gd"
+## Private and public matches from their start to their end.
 
-const Player := preload("relay_player.gd")
 const RPCS := 400  # per player; far more than the events that a session keeps
-
-var _gateways := OS.get_cmdline_user_args()
 
 
 func _ready() -> void:
 	Engine.max_fps = 60
 	await _play_private_match()
 	await _play_public_matches()
+	await _kick_from_public_match(null)
+	await _kick_from_public_match(await _log_in("dee"))
 	print("done")
-
-
-func _check(fact: String, actual: Variant, expected: Variant) -> void:
-	print(fact if actual == expected else "FAILED %s: %s, not %s" % [fact, actual, expected])
-
-
-func _until(condition: Callable) -> void:
-	while not condition.call():
-		await get_tree().process_frame
-
-
-func _until_heard(player: Player, event: String) -> void:
-	await _until(func() -> bool: return event in player.heard)
-
-
-## Adds a game whose peer is started with [param method]. Each begins at another gateway.
-func _add_player(method: String, arguments := [], client: ConnServerClient = null) -> Player:
-	_gateways = _gateways.slice(1) + _gateways.slice(0, 1)
-	var peer := ConnServerPeer.new(client) if client else ConnServerPeer.new(_gateways)
-	peer.callv(method, arguments)
-	var player := Player.new()
-	add_child(player)
-	player.api.multiplayer_peer = peer
-	return player
-
-
-func _log_in(user: String) -> ConnServerClient:
-	var client := ConnServerClient.new()
-	client.gateways = _gateways
-	add_child(client)
-	await client.open(user)
-	return client
 
 
 func _refusal(code: String) -> String:
@@ -130,8 +97,29 @@ func _play_public_matches() -> void:
 
 	var third := _add_player("find_match", [mode], client)
 	await _until_heard(third, "connected_to_server")
-	restarted.api.multiplayer_peer._endpoint.set_process(false)
+	restarted.api.multiplayer_peer._endpoint._uplink = null
 	third.api.multiplayer_peer._endpoint.timeout_ms = 1000
 	await _until_heard(third, "server_disconnected")
 	_check("a frozen host", third.api.multiplayer_peer.error, "timeout")
 	await _until(func() -> bool: return get_tree().root.get_child_count() == 1 and not client.get_children())
+
+
+## Without a client, the kicked player returns as a new anonymous user.
+func _kick_from_public_match(client: ConnServerClient) -> void:
+	var mode := str(randi())
+	var host := _add_player("find_match", [mode])
+	await host.api.multiplayer_peer.hosting
+	var slow := _add_player("find_match", [mode], client)
+	await _until_heard(slow, "connected_to_server")
+	host.api.multiplayer_peer._endpoint._drop(slow.api.get_unique_id(), "timeout", "")
+	await _until_heard(slow, "server_disconnected")
+	var kicked := _add_player("find_match", [mode], client)
+	await _until(kicked.has_entered)
+	_check("a player returns after a timeout", kicked.api.is_server(), false)
+	host.note.rpc("goodbye")
+	host.api.multiplayer_peer.disconnect_peer(kicked.api.get_unique_id())
+	await _until_heard(kicked, "goodbye")
+	kicked.api.multiplayer_peer.close()
+	var again := _add_player("find_match", [mode], client)
+	await _until(again.has_entered)
+	_check("a kicked player gets another match", again.api.is_server(), true)

@@ -17,10 +17,11 @@ func _host() -> ConnServerPeer:
 	root.add_child(client)
 	var peer := ConnServerPeer.new(client)
 	peer.create_server()
+	client._session.emit_deferred()
 	var endpoint := peer._endpoint
 	endpoint.membership.id = 1
 	endpoint.membership.room = ConnServerRoom.new("relay:1", client, [])
-	endpoint._uplink = Uplink.new(client._link, endpoint.membership.room, 1)
+	endpoint._uplink = Uplink.new(client._link, endpoint.membership)
 	endpoint._phase = Endpoint.Phase.PLAYING
 	endpoint.events.clear()  # the join has failed, because the client is not open
 	endpoint.events.append([Endpoint.Event.HOSTING, "K7QX2M"])

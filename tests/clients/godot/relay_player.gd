@@ -23,6 +23,10 @@ func _ready() -> void:
 	spawner.spawn_path = ^".."
 
 
+func has_entered() -> bool:
+	return api.multiplayer_peer.get_connection_status() == MultiplayerPeer.CONNECTION_CONNECTED
+
+
 func _create_ball(ball_name: String) -> Node:
 	var ball := Node2D.new()
 	ball.name = ball_name

@@ -23,6 +23,7 @@ func _initialize() -> void:
 func _run() -> Dictionary:
 	return {
 		failing_seeds = range(12).filter(func(number: int) -> bool: return not _survives_faults(number)),
+		bundles_change_nothing = _bundles_change_nothing(),
 		small_packets = _arrival_order(10),
 		behind_a_large_packet = _arrival_order(100_000),
 		behind_spawns = [100, 2000].map(_position_behind_spawns),
@@ -43,7 +44,7 @@ func _reset() -> void:
 
 func _put(mode: int, channel: int, size: int, end := 0) -> Lanes.Packet:
 	var packet := Lanes.Packet.new(mode, channel, Crypto.new().generate_random_bytes(size))
-	_ends[end].put(packet, _now)
+	_ends[end].put(mode, channel, packet.data, _now)
 	return packet
 
 
@@ -61,7 +62,9 @@ func _advance(frames: int, loss := 0.0, delay_ms := 40) -> void:
 				_in_flight.append([_now + _random.randi_range(0, 500), 1 - end, datagram])
 		for entry: Array in _in_flight:
 			if entry[0] <= _now:
-				_received[entry[1]].append_array(_ends[entry[1]].receive(entry[2], _now))
+				for packet in _ends[entry[1]].receive(entry[2], _now):
+					var data := packet.slice(Lanes.HEAD_BYTES)
+					_received[entry[1]].append(Lanes.Packet.new(packet[0] & Lanes.MODE, packet[1], data))
 		_in_flight = _in_flight.filter(func(entry: Array) -> bool: return entry[0] > _now)
 
 
@@ -90,7 +93,9 @@ func _survives_faults(number: int) -> bool:
 
 
 func _data_of(packets: Array, lane: int) -> Array:
-	var of_lane := packets.filter(func(packet: Lanes.Packet) -> bool: return packet.lane() == lane)
+	var of_lane := packets.filter(
+		func(packet: Lanes.Packet) -> bool: return Lanes.lane_of(packet.mode, packet.channel) == lane
+	)
 	return of_lane.map(func(packet: Lanes.Packet) -> PackedByteArray: return packet.data)
 
 
@@ -108,6 +113,19 @@ func _arrival_order(first_size: int) -> Array:
 	return _received_sizes()
 
 
+func _bundles_change_nothing() -> bool:
+	_reset()
+	_random.seed = 1
+	var sent := []
+	for burst in 50:
+		for index in 20:
+			var size: int = [1, 60, 60, 60, 256, 636, 637][_random.randi() % 7]
+			sent.append(_put(_random.randi() % 3, _random.randi() % 2, size))
+		_advance(10)
+	var describe := func(packet: Lanes.Packet) -> Array: return [packet.mode, packet.channel, packet.data]
+	return _received[1].map(describe) == sent.map(describe) and _ends[0].lanes._queued_bytes == 0
+
+
 func _position_behind_spawns(spawn_size: int) -> int:
 	_reset()
 	for spawn in 100:
@@ -122,7 +140,7 @@ func _receive_beyond_limit(excess_bytes: int) -> Array:
 	_reset()
 	var data := PackedByteArray()
 	data.resize((1 << 24) + excess_bytes)
-	_ends[0].put(Lanes.Packet.new(RELIABLE, 0, data), _now)
+	_ends[0].put(RELIABLE, 0, data, _now)
 	_put(RELIABLE, 0, 1)
 	_advance(7000, 0.0, 0)
 	return [_received[1].size(), _ends[1].failure != ""]
@@ -151,7 +169,7 @@ func _full_backlog() -> Array:
 	for size: int in [1 << 24, 1 << 24, 1]:
 		var data := PackedByteArray()
 		data.resize(size)
-		results.append(stream.put(Lanes.Packet.new(RELIABLE, 0, data), 0) == OK)
+		results.append(stream.put(RELIABLE, 0, data, 0) == OK)
 	return results
 
 

@@ -121,6 +121,10 @@ func open(user_name := "", token: Variant = "") -> ConnServerReply:
 	if mistake:
 		push_error("ConnServerClient.open: " + mistake)
 		return ConnServerReply.failed("bad_argument", mistake)
+	return await _open(login)
+
+
+func _open(login: Login) -> ConnServerReply:
 	var usual_s := OPEN_S * maxf(2, gateways.size())
 	var opening := _link.open(login, int(1000 * (open_s if open_s else usual_s)))
 	return await opening.done

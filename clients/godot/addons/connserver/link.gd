@@ -19,7 +19,7 @@ var user := ""
 var now := 0  # excludes time spent paused or suspended
 var message_bytes := 65536
 var messages_per_s := 200
-var bytes_per_s := 65536
+var relay_bytes_per_s := 65536
 var silence := Silence.new()
 var clock := Clock.new()
 var is_dev := false  # the gateway belongs to `cs-cluster dev`
@@ -471,17 +471,19 @@ func _reply(reply: Dictionary) -> void:
 	elif reply.msg == "ping" and not "id" in reply:
 		silence.round_trip.ping_answered(now)
 	elif reply.msg == "hello":
+		var limits: Dictionary = reply.get("limits", {})
 		if not is_nan(_hello_at):
+			# A gateway of 0.8.0 has one limit for all connections.
+			var bytes_per_s: float = limits.get("bytes_per_s", relay_bytes_per_s)
+			relay_bytes_per_s = int(limits.get("relay_bytes_per_s", bytes_per_s))
 			is_dev = reply.get("dev", false)
 			_passes_slots = reply.get("line", false)
 			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000, reply)
 			_hello_at = NAN
 		_connection.wake_bytes = int(reply.get("wake_bytes", _connection.wake_bytes))
 		silence.keepalive_ms = int(reply.get("keepalive_ms", silence.keepalive_ms))
-		var limits: Dictionary = reply.get("limits", {})
 		message_bytes = int(limits.get("message_bytes", message_bytes))
 		messages_per_s = int(limits.get("messages_per_s", messages_per_s))
-		bytes_per_s = int(limits.get("bytes_per_s", bytes_per_s))
 	elif reply.msg in ["login", "session.resume"] and state == State.ENTERING:
 		_login_reply(reply)
 	elif reply.msg == "logout" and state == State.LEAVING:

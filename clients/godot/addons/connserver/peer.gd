@@ -4,6 +4,7 @@ extends MultiplayerPeerExtension
 ##
 ## The server needs [code]Relay(plugin, "relay")[/code]. The player who hosts a match is its authority.
 ## Reliable packets arrive once and in order through failovers and reconnects, or the peer disconnects.
+## Use the peer, and poll its MultiplayerAPI, only on the main thread.
 ## [codeblock]
 ## var peer := ConnServerPeer.new("127.0.0.1:9000")
 ## peer.hosting.connect(func(code): print("Invitation code: ", code))
@@ -36,7 +37,9 @@ var _part: String
 var _endpoint: Endpoint
 var _events: Array[Array] = []  # the endpoint's, which outlast it
 var _players := {}  # the endpoint's too
-var _inbox: Array[Lanes.Packet] = []
+var _inbox: Array[PackedByteArray] = []  # each packet follows a chunk's head, with its mode and channel
+var _senders: Array[int] = []  # of those packets
+var _read := 0  # how many of them the engine has taken; pop_front would move all the others
 var _peers: Dictionary[int, bool] = {}  # those that the game knows → whether their packets are wanted
 var _status := CONNECTION_DISCONNECTED
 var _id := 0
@@ -104,7 +107,7 @@ func _start(role: String, fields: Dictionary, max_clients := MAX_CLIENTS) -> Err
 func _get_client() -> ConnServerClient:
 	if is_instance_valid(_server) and _server is ConnServerClient:
 		return _server if _server.is_inside_tree() else null
-	if not typeof(_server) in [TYPE_STRING, TYPE_ARRAY, TYPE_PACKED_STRING_ARRAY]:
+	if not typeof(_server) in [TYPE_STRING, TYPE_ARRAY, TYPE_PACKED_STRING_ARRAY] or not _server:
 		return null
 	var client := ConnServerClient.new()
 	client.gateways = PackedStringArray([_server] if _server is String else _server)
@@ -126,16 +129,19 @@ func _notification(what: int) -> void:
 
 
 func _poll() -> void:
+	if OS.get_thread_caller_id() != OS.get_main_thread_id():
+		push_error("ConnServerPeer: cannot be polled from a thread; call multiplayer.poll() on the main thread")
+		return
 	var _alive := self  # a signal's handler may drop the game's last reference to this peer
 	if _has_endpoint():
 		_endpoint.poll()
 	while _events:
-		if _inbox and _events[0][0] != Endpoint.Event.PACKET:
+		if _inbox and _events[0][0] != Endpoint.Event.PACKETS:
 			return  # the engine reads packets after this poll, and would ignore those of a former peer
 		_report.callv(_events.pop_front())
 
 
-func _report(event: Endpoint.Event, argument: Variant) -> void:
+func _report(event: Endpoint.Event, argument: Variant, packets: Array[PackedByteArray] = []) -> void:
 	match event:
 		Endpoint.Event.HOSTING:
 			_id = TARGET_PEER_SERVER
@@ -148,9 +154,11 @@ func _report(event: Endpoint.Event, argument: Variant) -> void:
 			_status = CONNECTION_CONNECTED
 			_peers[argument] = true
 			peer_connected.emit(argument)
-		Endpoint.Event.PACKET:
-			if _peers.get(argument.sender, false):
-				_inbox.append(argument)
+		Endpoint.Event.PACKETS:
+			if _peers.get(argument, false):
+				_inbox.append_array(packets)
+				for index in packets.size():
+					_senders.append(argument)
 		Endpoint.Event.DISCONNECTED:
 			if _peers.erase(argument):
 				peer_disconnected.emit(argument)
@@ -178,6 +186,8 @@ func _close() -> void:
 	_events = []
 	_players = {}
 	_inbox.clear()
+	_senders.clear()
+	_read = 0
 	_peers.clear()
 	_status = CONNECTION_DISCONNECTED
 	_id = 0
@@ -187,9 +197,13 @@ func _close() -> void:
 func _disconnect_peer(peer: int, force: bool) -> void:
 	if not peer in _peers:
 		return
-	_inbox = _inbox.filter(func(packet: Lanes.Packet) -> bool: return packet.sender != peer)
+	_discard_read_packets()
+	for index in range(_inbox.size() - 1, -1, -1):
+		if _senders[index] == peer:
+			_inbox.remove_at(index)
+			_senders.remove_at(index)
 	if _has_endpoint():
-		_endpoint.drain(peer)
+		_endpoint.kick(peer)
 	if not force:
 		_peers[peer] = false
 	elif peer == TARGET_PEER_SERVER:
@@ -203,47 +217,65 @@ func _put_packet_script(data: PackedByteArray) -> Error:
 		return ERR_UNCONFIGURED
 	if not data or (_target > 0 and not _target in _peers):
 		return ERR_INVALID_PARAMETER
-	var receivers := [_target] if _target > 0 else _peers.keys()
-	receivers.erase(-_target)
 	if data.size() > MAX_PACKET_BYTES or _channel < 0 or _channel > MAX_CHANNEL:
-		return _refuse_packet(data.size(), receivers)
-	if not _has_endpoint():
+		return _refuse_packet(data.size())
+	if not is_instance_valid(_endpoint):
 		return OK  # the next poll reports the end
+	if _target > 0:
+		return _endpoint.put(_target, _mode, _channel, data)
 	var result := OK
-	for peer: int in receivers:
-		var outcome := _endpoint.put(peer, Lanes.Packet.new(_mode, _channel, data))
+	for peer: int in _receivers():
+		var outcome := _endpoint.put(peer, _mode, _channel, data)
 		if outcome != OK:
 			result = outcome
 	return result
 
 
-func _refuse_packet(size: int, receivers: Array) -> Error:
+func _receivers() -> Array:
+	var receivers := [_target] if _target > 0 else _peers.keys()
+	receivers.erase(-_target)
+	return receivers
+
+
+func _refuse_packet(size: int) -> Error:
 	var limits := "the limits are %d bytes and channels 0 to %d" % [MAX_PACKET_BYTES, MAX_CHANNEL]
 	push_error("ConnServerPeer: cannot send %d bytes on channel %d; %s" % [size, _channel, limits])
 	if _mode == TRANSFER_MODE_RELIABLE:  # the engine ignores the result, and would continue after a gap
-		for peer: int in receivers:
+		for peer: int in _receivers():
 			_disconnect_peer(peer, false)
 	return ERR_INVALID_PARAMETER
 
 
 func _get_available_packet_count() -> int:
-	return _inbox.size()
+	return _inbox.size() - _read
 
 
 func _get_packet_script() -> PackedByteArray:
-	return _inbox.pop_front().data if _inbox else PackedByteArray()
+	if not _inbox:
+		return PackedByteArray()
+	var data := _inbox[_read].slice(Lanes.HEAD_BYTES)
+	_read += 1
+	if 2 * _read >= _inbox.size():
+		_discard_read_packets()
+	return data
+
+
+func _discard_read_packets() -> void:
+	_inbox = _inbox.slice(_read)
+	_senders = _senders.slice(_read)
+	_read = 0
 
 
 func _get_packet_peer() -> int:
-	return _inbox[0].sender if _inbox else 0
+	return _senders[_read] if _inbox else 0
 
 
 func _get_packet_channel() -> int:
-	return _inbox[0].channel if _inbox else 0
+	return _inbox[_read][1] if _inbox else 0
 
 
 func _get_packet_mode() -> TransferMode:
-	return (_inbox[0].mode as TransferMode) if _inbox else TRANSFER_MODE_RELIABLE
+	return ((_inbox[_read][0] & Lanes.MODE) as TransferMode) if _inbox else TRANSFER_MODE_RELIABLE
 
 
 func _get_max_packet_size() -> int:

@@ -66,11 +66,14 @@ class Relays(Feature):
         peers = self._peers(player, room)
         number = next(self._numbers)
         data = json.dumps([number, peers.get(sender) == player.name, peers.get(receiver)]).encode()
-        if receiver == HOST:
+        sizes = {str(receiver): len(data)}
+        batch = b64encode(zlib.compress(data)).decode()
+        if number % 3:
+            player.input(room, "relay.send", peer=sender, sizes=sizes, data=batch)
+        elif receiver == HOST:
             player.input(room, "relay.to_host", peer=sender, data=b64encode(data).decode())
         else:
-            batch = b64encode(zlib.compress(data)).decode()
-            player.input(room, "relay.to_clients", sizes={str(receiver): len(data)}, data=batch)
+            player.input(room, "relay.to_clients", sizes=sizes, data=batch)
         return number
 
     def _on_event(self, player: Player, event: Fields, mirror: Fields | None) -> None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import tracemalloc
 import zlib
 from typing import Any
 
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.parts import Relay
-from connserver.parts.relay import HOST_ANSWER_S, MAX_DATAGRAM_BYTES
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.parts import Relay, relay
+from connserver.parts.relay import BARRED_S, CONNECT_S, HOST_ANSWER_S, MAX_DATAGRAM_BYTES
 from connserver.testing import Client, TestWorld
 from partition.features.rooms.search import MAX_REFUSALS
 from partition.kernel.turn import Turn, TurnBuilder, without_volatile
@@ -47,6 +49,9 @@ class Match:
 
     def to_clients(self, client: Client, sizes: dict[str, int], data: bytes) -> None:
         client.input("relay.to_clients", room=self.room, sizes=sizes, data=zlib.compress(data))
+
+    def send(self, client: Client, peer: int, sizes: dict[str, int], data: bytes) -> None:
+        client.input("relay.send", room=self.room, peer=peer, sizes=sizes, data=zlib.compress(data))
 
     def is_found(self) -> bool:
         seeker = self.world.login("seeker")
@@ -110,6 +115,115 @@ def test_oversized_and_malformed_data_is_dropped(match: Match) -> None:
     assert not datagrams(match.host)
     assert not datagrams(match.ann)
     match.world.check()
+
+
+def test_one_method_sends_in_both_directions_but_not_between_clients(match: Match) -> None:
+    match.send(match.ann, 2, {"1": 2}, b"up")
+    match.send(match.host, 1, {"2": 4}, b"down")
+    match.send(match.ann, 2, {"3": 1}, b"x")
+    match.send(match.ann, 1, {"3": 1}, b"x")
+    match.send(match.ann, 3, {"1": 1}, b"x")
+    match.send(match.ann, 2, {"1": MAX_DATAGRAM_BYTES + 1}, bytes(MAX_DATAGRAM_BYTES + 1))
+    assert datagrams(match.host) == [(2, b"up")]
+    assert datagrams(match.ann) == [(2, b"down")]
+    assert not datagrams(match.bob)
+
+
+def test_data_is_not_decompressed_beyond_its_declared_size(match: Match) -> None:
+    data = zlib.compress(bytes(2_500_000))
+    tracemalloc.start()
+    try:
+        match.ann.input("relay.send", room=match.room, peer=2, sizes={"1": 10}, data=data)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert not datagrams(match.host)
+    assert peak_bytes < 1_000_000
+
+
+def test_a_kicked_player_is_matched_elsewhere_for_a_while(match: Match) -> None:
+    match.host.call("relay.remove", room=match.room, peer=2)
+    match.world.restart(1)
+    assert match.ann.call("room.join", room=match.room)["code"] == "removed"
+    elsewhere = match.ann.join("relay")
+    assert elsewhere != match.room
+    match.ann.call("room.leave", room=elsewhere)
+    assert match.is_found()
+    match.world.advance(BARRED_S + 1)
+    assert match.ann.join("relay") == match.room
+
+
+def test_a_kick_holds_for_a_player_who_leaves_first_or_returns_as_a_new_user(match: Match) -> None:
+    assert match.ann.call("relay.bar", room=match.room, peer=3)["code"] == "wrong_peer"
+    match.host.call("relay.bar", room=match.room, peer=2)
+    match.ann.call("room.leave", room=match.room)
+    assert match.world.login("guest1").join("relay", former_peers=[9]) == match.room
+    assert match.world.login("guest2").join("relay", former_peers=[2, 9]) != match.room
+    assert match.ann.call("room.join", room=match.room)["code"] == "removed"
+
+
+def test_a_player_who_has_left_or_timed_out_can_return(match: Match) -> None:
+    match.ann.call("relay.remove", room=match.room, peer=2)
+    assert match.connect(match.ann, 4) == 4
+    match.host.call("relay.remove", room=match.room, peer=4, bars=False)
+    assert match.connect(match.ann, 5) == 5
+    match.world.drop(match.bob)
+    match.host.call("relay.remove", room=match.room, peer=3)
+    assert match.connect(match.world.login("bob"), 6) == 6
+
+
+def test_a_match_remembers_only_its_latest_kicks(match: Match, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(relay, "MAX_BARRED", 2)
+    match.host.call("relay.remove", room=match.room, peer=2)
+    match.host.call("relay.remove", room=match.room, peer=3)
+    assert match.connect(match.ann, 4) == 4
+    assert match.bob.call("room.join", room=match.room)["code"] == "removed"
+
+
+def test_a_private_match_waits_for_a_slow_host_and_readmits_a_kicked_player(match: Match) -> None:
+    opened = match.host.call("relay.open")
+    match.room = opened["room"]
+    match.world.advance(CONNECT_S + 1)
+    assert match.host.call("relay.connect", room=match.room, peer=1)["peer"] == 1
+    match.ann.call("relay.enter", invitation=opened["invitation"])
+    assert match.connect(match.ann, 2) == 2
+    match.host.call("relay.remove", room=match.room, peer=2)
+    match.world.advance(3)
+    match.ann.call("relay.enter", invitation=opened["invitation"])
+    assert match.connect(match.ann, 3) == 3
+
+
+def test_a_member_who_never_connects_loses_its_seat(match: Match) -> None:
+    idle = match.world.login("idle")
+    assert idle.join("relay") == match.room
+    assert not match.is_found()
+    match.world.advance(CONNECT_S + 1)
+    assert match.is_found()
+    assert idle.call("room.join", room=match.room)["code"] == "removed"
+    match.world.advance(CONNECT_S + 1)
+    assert match.is_found(), "a member who has left in time is not barred"
+    assert match.host.shared(match.room)["peers"] == {"1": "host", "2": "ann", "3": "bob"}
+
+
+def test_a_member_who_came_before_the_host_loses_its_seat_too() -> None:
+    world = TestWorld([new_plugin(players=2)])
+    room = world.login("idle").join("relay")
+    host = world.login("host")
+    host.call("relay.connect", room=host.join("relay"), peer=2)
+    world.advance(CONNECT_S + 1)
+    assert world.login("ann").join("relay") == room
+
+
+def test_nothing_new_is_offered_or_scheduled_while_a_rollback_is_possible() -> None:
+    world = TestWorld([new_plugin()])
+    world._cluster.set_level(FeatureLevel.RESTORES)
+    host = world.login("host")
+    room = host.join("relay")
+    assert host.call("relay.connect", room=room, peer=2)["version"] == 1
+    ann = world.login("ann")
+    ann.join("relay")
+    world.advance(CONNECT_S + 1)
+    assert ann.call("relay.connect", room=room, peer=2)["peer"] == 2
 
 
 def test_a_restarted_client_replaces_its_peer(match: Match) -> None:

@@ -2,10 +2,13 @@ extends Node
 ## A peer's side of one match: its streams, their timeouts, and its end. Times are in milliseconds.
 ##
 ## It is a child of the client, so that it can still deliver the last packets of a ConnServerPeer that
-## the game has closed or freed.
+## the game has closed or freed. Nothing here waits for a frame, because a game that is loading a level
+## may only poll.
+
+signal _stepped
 
 enum Phase { ENTERING, PLAYING, DRAINING, ENDED }
-enum Event { HOSTING, CONNECTED, PACKET, DISCONNECTED, ENDED }
+enum Event { HOSTING, CONNECTED, PACKETS, DISCONNECTED, ENDED }
 
 const Lanes := preload("lanes.gd")
 const Membership := preload("membership.gd")
@@ -20,7 +23,7 @@ const ACK_MS := 2500  # an idle stream probes once a second, and the room acknow
 const OUTAGE_MS := 120000
 const UNASSIGNED_MS := 3000  # how long a new peer may go unpolled without a warning
 
-## What the peer has yet to report, in order: [Event, its argument].
+## What the peer has yet to report, in order: [Event, its argument]. PACKETS has two: a sender and its packets.
 var events: Array[Array] = []
 ## Member keys by peer ID, as a string, including those of peers that have left.
 var players := {}
@@ -36,6 +39,8 @@ var _part: String
 var _phase := Phase.ENTERING
 var _is_entering := true  # `enter` has not returned
 var _awaits_first_poll := true
+var _sends_on_poll := false
+var _predecessor: Node  # an earlier endpoint of the same client, which must leave its match first
 var _uplink: Uplink
 var _streams: Dictionary[int, Stream] = {}
 var _draining: Dictionary[int, int] = {}  # peer → the time left to deliver its last packets
@@ -76,24 +81,43 @@ func enter(role: String, fields: Dictionary, wanted_id: int, max_clients: int) -
 		_dispose()
 
 
-## Reads the socket. The engine polls its peer before any node, so the client would be a frame late.
+## Reads the socket, and sends if the game may be polling by itself.
+##
+## The engine polls its peer before any node, so the client would read a frame late. Sending then would
+## split the frame's packets, those of its physics step and the rest, into twice as many messages.
 func poll() -> void:
 	unpolled_ms = 0
 	_awaits_first_poll = false
-	if _phase == Phase.PLAYING:
-		_client._link.step()
+	if is_instance_valid(_predecessor):
+		_predecessor.poll()
+	_client._link.step()
+	_client._session.emit_deferred()
+	if _sends_on_poll or Engine.is_in_physics_frame():
+		_step()
+		if _uplink:
+			_uplink.flush_poll(_streams)
+	_sends_on_poll = true  # the engine polls only once in a frame
 
 
-func put(peer: int, packet: Lanes.Packet) -> Error:
+func put(peer: int, mode: int, channel: int, data: PackedByteArray) -> Error:
 	if not peer in _streams or peer in _draining:
 		return OK  # the game is about to learn of the disconnect
-	return _streams[peer].put(packet, _client._link.now)
+	if mode == Lanes.RELIABLE and not Engine.is_in_physics_frame():
+		_sends_on_poll = true  # a button's handler can send and poll before the engine does
+	return _streams[peer].put(mode, channel, data, _client._link.now)
 
 
 ## Disconnects a peer once it has received what was sent to it.
 func drain(peer: int) -> void:
 	if peer in _streams:
 		_draining.get_or_add(peer, DRAIN_MS)
+
+
+## Like [method drain], and matchmaking does not bring a client back.
+func kick(peer: int) -> void:
+	if peer != HOST and peer in _streams and not peer in _draining:
+		membership.bar(peer)
+	drain(peer)
 
 
 ## Leaves the match once the peers have received what was sent to them.
@@ -111,20 +135,20 @@ func close() -> void:
 
 
 func _prepare() -> ConnServerReply:
-	if not is_node_ready():
-		await ready
 	if owns_client:
-		return await _client.open()
+		return await _client._open(ConnServerClient.Login.new())  # it enters the tree with the next frame
 	# Matchmaking would return the player to a match that an earlier peer is still leaving.
 	for sibling: Variant in _client.get_children().slice(0, get_index()):
 		if is_instance_valid(sibling) and sibling.get_script() == get_script() and sibling._part == _part:
 			sibling.close()
-			await sibling.tree_exited
+			_predecessor = sibling
+			while is_instance_valid(sibling) and not sibling.is_queued_for_deletion():
+				await _stepped
 	return ConnServerReply.new()
 
 
 func _try_room(role: String, fields: Dictionary, wanted_id: int, max_clients: int) -> ConnServerReply:
-	membership = Membership.new(_client, _part)
+	membership = Membership.new(_client, _part, owns_client)
 	var reply := await membership.join(role, fields)
 	if reply.error or _phase != Phase.ENTERING:
 		return reply
@@ -132,7 +156,7 @@ func _try_room(role: String, fields: Dictionary, wanted_id: int, max_clients: in
 	if reply.error or _phase != Phase.ENTERING:
 		return reply
 	membership.room._datagram_received.connect(_receive)
-	_uplink = Uplink.new(_client._link, membership.room, membership.id)
+	_uplink = Uplink.new(_client._link, membership)
 	if membership.id != HOST:
 		return await _await_host(mini(GREETING_MS, timeout_ms) if role == "any" else timeout_ms)
 	_phase = Phase.PLAYING
@@ -148,7 +172,7 @@ func _await_host(patience_ms: int) -> ConnServerReply:
 			return ConnServerReply.failed(membership.room._end_reason, "the host did not accept this peer")
 		if _streams[HOST].silent_ms > patience_ms:
 			return ConnServerReply.failed("timeout", "the host does not answer")
-		await get_tree().process_frame
+		await _stepped
 	return ConnServerReply.new()
 
 
@@ -160,16 +184,21 @@ static func _error_of(reply: ConnServerReply) -> String:
 
 
 func _process(_delta: float) -> void:
+	_step()
+	if _uplink:
+		_uplink.flush_frame(_streams)
+	_sends_on_poll = false
+
+
+func _step() -> void:
 	var passed_ms := _client._link.now - _stepped_at
 	_stepped_at = _client._link.now
-	if _phase == Phase.ENDED:
-		return
-	_advance_timeouts(passed_ms)
+	if _phase != Phase.ENDED:
+		_advance_timeouts(passed_ms)
 	if _phase == Phase.PLAYING or _phase == Phase.DRAINING:
 		_follow_room()
 		_check_streams()
-	if _uplink and _uplink.is_due():
-		_uplink.flush(_streams)
+	_stepped.emit()
 
 
 func _receive(client_id: int, datagram: PackedByteArray) -> void:
@@ -179,9 +208,9 @@ func _receive(client_id: int, datagram: PackedByteArray) -> void:
 	if _phase == Phase.ENTERING:
 		_phase = Phase.PLAYING
 		events.append([Event.CONNECTED, HOST])
-	for packet in _streams[peer].receive(datagram, _client._link.now):
-		packet.sender = peer
-		events.append([Event.PACKET, packet])
+	var packets := _streams[peer].receive(datagram, _client._link.now)
+	if packets:
+		events.append([Event.PACKETS, peer, packets])
 
 
 func _advance_timeouts(passed_ms: int) -> void:
@@ -217,6 +246,9 @@ func _warn_if_unassigned() -> void:
 
 func _follow_room() -> void:
 	var end_reason := membership.room._end_reason
+	var session_end := _client._session.over
+	if session_end and session_end.error == end_reason:
+		return _end(end_reason, session_end.reason)
 	if end_reason:
 		return _end(end_reason, "this peer is no longer in the match: " + end_reason)
 	if membership.id == HOST:

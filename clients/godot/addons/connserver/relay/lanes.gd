@@ -5,12 +5,17 @@ extends RefCounted
 ## they were queued, because games rely on that across lanes, as with a spawn and an RPC to the new node.
 ## Only a large packet takes turns with the other lanes, so that it delays just its own.
 ## A chunk is: flags (1 byte), channel (1), size (2), data.
+##
+## A host handles thousands of small packets a second, and an object for each would be most of its work.
+## Consecutive small unreliable packets therefore wait as one bundle of finished chunks, and a received
+## packet is just the head of its first chunk followed by all its data.
 
 const HEAD_BYTES := 4
 const CHUNK_BYTES := 640
 const MODE := 3  # the flags that hold the transfer mode
 const FIRST := 4
 const LAST := 8
+const WHOLE := FIRST | LAST
 const RELIABLE := MultiplayerPeer.TRANSFER_MODE_RELIABLE
 const LARGE_PACKET_BYTES := 1 << 13
 const MAX_PACKET_BYTES := 1 << 24
@@ -21,7 +26,8 @@ const UNRELIABLE_MS := 200  # how long an unreliable packet waits to be sent
 var _queues: Dictionary[int, Array] = {}  # by lane, in the order of their turns
 var _queued_bytes := 0
 var _packet_count := 0
-var _partial: Dictionary[int, Packet] = {}  # by lane
+var _bundle: Packet  # the newest entry of the queues, if more chunks can be added to it
+var _partial: Dictionary[int, PackedByteArray] = {}  # by lane
 var _partial_bytes := 0
 var _has_oversized_packet := false
 
@@ -30,15 +36,32 @@ static func is_reliable(chunk: PackedByteArray) -> bool:
 	return chunk[0] & MODE == RELIABLE
 
 
+static func lane_of(mode: int, channel: int) -> int:
+	return 2 * channel + int(mode == RELIABLE)
+
+
 ## Queues a packet. Returns false if the backlog has no room for it.
-func put(packet: Packet, now: int) -> bool:
-	if _queued_bytes + packet.cost() > MAX_BACKLOG_BYTES:
+func put(mode: int, channel: int, data: PackedByteArray, now: int) -> bool:
+	var size := data.size()
+	if _queued_bytes + size + PACKET_OVERHEAD_BYTES > MAX_BACKLOG_BYTES:
 		return false
-	_queued_bytes += packet.cost()
-	_packet_count += 1
-	packet.number = _packet_count
-	packet.queued_at = now
-	_queues.get_or_add(packet.lane(), []).append(packet)
+	var chunk_bytes := HEAD_BYTES + size
+	if mode == RELIABLE or chunk_bytes > CHUNK_BYTES:
+		_bundle = null
+		_enqueue(Packet.new(mode, channel, data), now)
+		return true
+	var continues_bundle := _bundle and _bundle.channel == channel and _bundle.queued_at == now
+	if not continues_bundle or _bundle.data.size() + chunk_bytes > CHUNK_BYTES:
+		_bundle = Packet.new(mode, channel, PackedByteArray())
+		_bundle.is_bundle = true
+		_enqueue(_bundle, now)
+	var chunks := _bundle.data  # a reference, not a copy
+	chunks.append(mode | WHOLE)
+	chunks.append(channel)
+	chunks.append(size & 0xFF)
+	chunks.append(size >> 8)
+	chunks.append_array(data)
+	_queued_bytes += chunk_bytes
 	return true
 
 
@@ -46,8 +69,9 @@ func is_empty() -> bool:
 	return _queues.is_empty()
 
 
-## Removes and returns chunks of at most [param space] bytes in total.
+## Removes and returns chunks and bundles of at most [param space] bytes in total.
 func take(space: int) -> Array:
+	_bundle = null
 	var taken := []
 	while _queues:
 		var lane := _next_lane()
@@ -57,7 +81,7 @@ func take(space: int) -> Array:
 		space -= HEAD_BYTES + size
 		if space < 0:
 			break
-		taken.append(_cut(packet, size))
+		taken.append(packet.data if packet.is_bundle else _cut(packet, size))
 		packet.sent_bytes += size
 		if packet.sent_bytes == packet.data.size():
 			_queued_bytes -= queue.pop_front().cost()
@@ -82,23 +106,16 @@ func drop_stale(now: int) -> bool:
 	return _queued_bytes < former_bytes
 
 
-## Adds a received chunk. Returns the packet that it completes, or null.
-func assemble(chunk: PackedByteArray) -> Packet:
-	var piece := Packet.new(chunk[0] & MODE, chunk[1], chunk.slice(HEAD_BYTES))
-	var lane := piece.lane()
-	if chunk[0] & FIRST:
-		_take_partial(lane)
-		_partial[lane] = piece
-	elif lane in _partial:
-		_partial[lane].data.append_array(piece.data)
-	else:
-		return null  # the beginning of this unreliable packet was lost
-	_partial_bytes += piece.data.size()
-	if _partial[lane].data.size() > MAX_PACKET_BYTES:
-		_has_oversized_packet = true
-	if _has_oversized_packet:  # later packets would arrive after a gap
-		return null
-	return _take_partial(lane) if chunk[0] & LAST else null
+## Adds received chunks, and returns the packets that they complete.
+func assemble(chunks: Array[PackedByteArray]) -> Array[PackedByteArray]:
+	var packets: Array[PackedByteArray] = []
+	for chunk in chunks:
+		var packet := chunk if chunk[0] & WHOLE == WHOLE else _add_piece(chunk)
+		if _has_oversized_packet:  # later packets would arrive after a gap
+			break
+		if packet.size() > HEAD_BYTES:  # the engine cannot read an empty packet
+			packets.append(packet)
+	return packets
 
 
 ## Whether the peer has sent an oversized packet, or more unfinished ones than its backlog can hold.
@@ -109,12 +126,22 @@ func is_flooded() -> bool:
 ## Discards the unfinished unreliable packets, because one of their chunks may have been lost.
 func discard_unreliable() -> void:
 	for lane: int in _partial.keys():
-		if _partial[lane].mode != RELIABLE:
+		if not is_reliable(_partial[lane]):
 			_take_partial(lane)
+
+
+func _enqueue(packet: Packet, now: int) -> void:
+	_queued_bytes += packet.cost()
+	_packet_count += 1
+	packet.number = _packet_count
+	packet.queued_at = now
+	_queues.get_or_add(lane_of(packet.mode, packet.channel), []).append(packet)
 
 
 ## The partly sent large packets take turns with the oldest of the other lanes' first packets.
 func _next_lane() -> int:
+	if _queues.size() == 1:
+		return _queues.keys()[0]
 	var oldest: Packet
 	for lane in _queues:
 		var head: Packet = _queues[lane][0]
@@ -128,14 +155,29 @@ func _next_lane() -> int:
 			break
 		if head.can_be_passed():
 			return lane
-	return oldest.lane()
+	return lane_of(oldest.mode, oldest.channel)
 
 
-func _take_partial(lane: int) -> Packet:
-	var packet: Packet = _partial.get(lane)
-	if packet:
-		_partial.erase(lane)
-		_partial_bytes -= packet.data.size()
+## Returns the packet that a chunk completes; empty if there is none.
+func _add_piece(chunk: PackedByteArray) -> PackedByteArray:
+	var lane := lane_of(chunk[0] & MODE, chunk[1])
+	if chunk[0] & FIRST:
+		_take_partial(lane)
+		_partial[lane] = chunk
+	elif lane in _partial:
+		_partial[lane].append_array(chunk.slice(HEAD_BYTES))
+	else:
+		return PackedByteArray()  # the beginning of this unreliable packet was lost
+	_partial_bytes += chunk.size() - HEAD_BYTES
+	if _partial[lane].size() > HEAD_BYTES + MAX_PACKET_BYTES:
+		_has_oversized_packet = true
+	return _take_partial(lane) if chunk[0] & LAST else PackedByteArray()
+
+
+func _take_partial(lane: int) -> PackedByteArray:
+	var packet: PackedByteArray = _partial.get(lane, PackedByteArray())
+	if _partial.erase(lane):
+		_partial_bytes -= packet.size() - HEAD_BYTES
 	return packet
 
 
@@ -151,13 +193,14 @@ static func _cut(packet: Packet, size: int) -> PackedByteArray:
 	return head + packet.data.slice(packet.sent_bytes, end)
 
 
+## A packet or a bundle that waits to be sent.
 class Packet:
 	extends RefCounted
 
 	var mode: int
 	var channel: int
 	var data: PackedByteArray
-	var sender := 0
+	var is_bundle := false
 	var number := 0
 	var queued_at := 0
 	var sent_bytes := 0
@@ -166,9 +209,6 @@ class Packet:
 		mode = of_mode
 		channel = of_channel
 		data = of_data
-
-	func lane() -> int:
-		return 2 * channel + int(mode == RELIABLE)
 
 	func can_be_passed() -> bool:
 		return sent_bytes > 0 and data.size() > LARGE_PACKET_BYTES

@@ -2,20 +2,28 @@ extends RefCounted
 ## The calls with which a peer enters and leaves one room of the server's Relay part.
 
 const PATIENCE_MS := 30000  # calls are retried through a failover, whatever the client's setting
+const MAX_FORMER_PEERS := 8  # as in connserver/parts/relay.py
+
+## This game's latest IDs as an anonymous client, by which a match recognizes a player whom it has kicked.
+static var _former_peers: Array[int] = []
 
 var room: ConnServerRoom
 ## The peer ID that the server has confirmed; 0 if there is none.
 var id := 0
 var invitation := ""
+## The version of the Relay's methods. It is 1 while a server of 0.8.0 may run.
+var version := 1
 
 var _client: ConnServerClient
 var _part: String
+var _is_anonymous: bool
 var _is_admitting := false
 
 
-func _init(client: ConnServerClient, part: String) -> void:
+func _init(client: ConnServerClient, part: String, is_anonymous := false) -> void:
 	_client = client
 	_part = part
+	_is_anonymous = is_anonymous
 
 
 ## Joins a room as "host", "client" or "any". [param fields] are for the call that selects it.
@@ -27,6 +35,14 @@ func join(role: String, fields: Dictionary) -> ConnServerReply:
 			return _explain(selected)
 		invitation = selected.result.get("invitation", "")
 		request = {room = selected.result.room}
+	elif _is_anonymous and _former_peers:
+		var joined := await _join_room(request.merged({former_peers = _former_peers.duplicate()}))
+		if joined.error != "bad_argument":  # a server of 0.8.0 does not know the argument
+			return joined
+	return await _join_room(request)
+
+
+func _join_room(request: Dictionary) -> ConnServerReply:
 	var joining := _client._call("room.join", request, PATIENCE_MS)
 	var joined: ConnServerReply = await joining.done
 	if not joined.error:
@@ -39,6 +55,11 @@ func register(role: String, wanted_id: int, max_clients: int) -> ConnServerReply
 	var fields := {room = room.name, role = role, peer = wanted_id, max_clients = max_clients}
 	var reply := await _call("relay.connect", fields)
 	id = int(reply.result.get("peer", 0))
+	version = int(reply.result.get("version", 1))
+	if _is_anonymous and role == "any" and id > MultiplayerPeer.TARGET_PEER_SERVER:
+		_former_peers.append(id)
+		if _former_peers.size() > MAX_FORMER_PEERS:
+			_former_peers.pop_front()
 	if not reply.error and not id:
 		return ConnServerReply.failed("closed", "the match has ended")
 	return _explain(reply)
@@ -59,8 +80,17 @@ func update_admission(is_locked: bool) -> void:
 		_is_admitting = false
 
 
+## For the host: keeps matchmaking from returning a client to this match.
+func bar(peer: int) -> void:
+	if version > 1:
+		_client._call("relay.bar", {room = room.name, peer = peer}, PATIENCE_MS)
+
+
 func remove(peer: int) -> void:
-	_client._call("relay.remove", {room = room.name, peer = peer}, PATIENCE_MS)
+	var fields := {room = room.name, peer = peer}
+	if version > 1:
+		fields.bars = false
+	_client._call("relay.remove", fields, PATIENCE_MS)
 
 
 ## Leaves the room. The requests are sent before this first waits, so it also works when the game quits.

@@ -44,10 +44,10 @@ var _received_chunks := 0
 var _echo_at := INF
 
 
-func put(packet: Lanes.Packet, now: int) -> Error:
+func put(mode: int, channel: int, data: PackedByteArray, now: int) -> Error:
 	if failure:  # a packet behind a refused one would arrive after a gap
 		return ERR_CONNECTION_ERROR
-	if lanes.put(packet, now) or packet.mode != Lanes.RELIABLE:
+	if lanes.put(mode, channel, data, now) or mode != Lanes.RELIABLE:
 		return OK
 	failure = "too many reliable packets are waiting; send less, or raise the server's bytes_per_s"
 	return ERR_OUT_OF_MEMORY
@@ -84,7 +84,7 @@ func take_datagram(now: int) -> PackedByteArray:
 
 
 ## Handles a datagram, and returns the packets that it completes.
-func receive(datagram: PackedByteArray, now: int) -> Array[Lanes.Packet]:
+func receive(datagram: PackedByteArray, now: int) -> Array[PackedByteArray]:
 	var chunks := _parse(datagram)
 	if failure:
 		return []
@@ -168,14 +168,11 @@ func _parse(datagram: PackedByteArray) -> Array[PackedByteArray]:
 	return chunks
 
 
-func _assemble(chunks: Array[PackedByteArray]) -> Array[Lanes.Packet]:
-	var packets: Array[Lanes.Packet] = []
+func _assemble(chunks: Array[PackedByteArray]) -> Array[PackedByteArray]:
 	for chunk in chunks:
-		if Lanes.is_reliable(chunk):
+		if chunk[0] & Lanes.MODE == Lanes.RELIABLE:
 			_received_chunks += 1
-		var packet := lanes.assemble(chunk)
-		if packet and packet.data:  # the engine cannot read an empty packet
-			packets.append(packet)
+	var packets := lanes.assemble(chunks)
 	if lanes.is_flooded():
 		failure = "the peer has sent packets that are too large"
 	return packets

@@ -5,6 +5,7 @@ extends RefCounted
 ## token bucket here, packets wait in their lanes instead, where unreliable ones expire.
 
 const Link := preload("../link.gd")
+const Membership := preload("membership.gd")
 const Stream := preload("stream.gd")
 const SHARE := 0.9  # of the limits; the rest is for the game's own calls
 const BURST_S := 0.5
@@ -17,20 +18,33 @@ const SIZE_BYTES := 18  # one entry of `sizes`
 var _link: Link
 var _room: ConnServerRoom
 var _id: int
+var _version: int
 var _bytes := INF
 var _messages := INF
 var _flushed_at := 0
+var _frame_flushed_at := 0
 var _has_warned := false
 
 
-func _init(link: Link, room: ConnServerRoom, id: int) -> void:
+func _init(link: Link, membership: Membership) -> void:
 	_link = link
-	_room = room
-	_id = id
+	_room = membership.room
+	_id = membership.id
+	_version = membership.version
 
 
-func is_due() -> bool:
-	return _link.now - _flushed_at >= MIN_INTERVAL_MS
+## Sends at the end of a frame. Polls do not postpone that, or later packets would be a frame late.
+func flush_frame(streams: Dictionary[int, Stream]) -> void:
+	if _link.now - _frame_flushed_at >= MIN_INTERVAL_MS:
+		_frame_flushed_at = _link.now
+		flush(streams)
+
+
+## Sends at once, unless a game that polls in a tight loop has used half its tokens on small messages.
+func flush_poll(streams: Dictionary[int, Stream]) -> void:
+	var has_spare_messages := _messages > BURST_S * _link.messages_per_s / 2
+	if has_spare_messages or _link.now - _flushed_at >= MIN_INTERVAL_MS:
+		flush(streams)
 
 
 func flush(streams: Dictionary[int, Stream]) -> void:
@@ -47,7 +61,7 @@ func flush(streams: Dictionary[int, Stream]) -> void:
 func _refill() -> void:
 	var passed_s := (_link.now - _flushed_at) / 1000.0
 	_flushed_at = _link.now
-	_bytes = minf(_bytes + SHARE * passed_s * _link.bytes_per_s, BURST_S * _link.bytes_per_s)
+	_bytes = minf(_bytes + SHARE * passed_s * _link.relay_bytes_per_s, BURST_S * _link.relay_bytes_per_s)
 	_messages = minf(_messages + SHARE * passed_s * _link.messages_per_s, BURST_S * _link.messages_per_s)
 
 
@@ -64,15 +78,11 @@ func _send_round(streams: Dictionary[int, Stream]) -> bool:
 			datagrams[peer] = datagram
 	if not datagrams:
 		return false
-	if _id == MultiplayerPeer.TARGET_PEER_SERVER:
-		_send_to_clients(datagrams.keys(), datagrams)
-	else:
-		var data := Marshalls.raw_to_base64(datagrams[MultiplayerPeer.TARGET_PEER_SERVER])
-		_send("relay.to_host", {peer = _id, data = data}, data.length())
+	_send_batch(datagrams.keys(), datagrams)
 	return true
 
 
-func _send_to_clients(peers: Array, datagrams: Dictionary[int, PackedByteArray]) -> void:
+func _send_batch(peers: Array, datagrams: Dictionary[int, PackedByteArray]) -> void:
 	var batch := PackedByteArray()
 	var sizes := {}
 	for peer: int in peers:
@@ -80,15 +90,24 @@ func _send_to_clients(peers: Array, datagrams: Dictionary[int, PackedByteArray])
 		sizes[str(peer)] = datagrams[peer].size()
 	var data := Marshalls.raw_to_base64(batch.compress(FileAccess.COMPRESSION_DEFLATE))
 	var size := data.length() + SIZE_BYTES * peers.size()
-	if batch.size() <= MAX_BATCH_BYTES and size <= MAX_ARGUMENT_BYTES:
-		return _send("relay.to_clients", {sizes = sizes, data = data}, size)
-	var half := peers.size() >> 1  # a single datagram always fits
-	_send_to_clients(peers.slice(0, half), datagrams)
-	_send_to_clients(peers.slice(half), datagrams)
+	if batch.size() > MAX_BATCH_BYTES or size > MAX_ARGUMENT_BYTES:
+		var half := peers.size() >> 1  # a single datagram always fits
+		_send_batch(peers.slice(0, half), datagrams)
+		_send_batch(peers.slice(half), datagrams)
+	elif _version > 1:
+		_send("relay.send", {peer = _id, sizes = sizes, data = data}, size)
+	elif _id == MultiplayerPeer.TARGET_PEER_SERVER:
+		_send("relay.to_clients", {sizes = sizes, data = data}, size)
+	else:
+		var uncompressed := Marshalls.raw_to_base64(batch)
+		_send("relay.to_host", {peer = _id, data = uncompressed}, uncompressed.length())
 
 
 func _send(method: String, arguments: Dictionary, size: int) -> void:
-	_room.input(method, arguments)
+	# ConnServerRoom.input would encode the arguments a second time, only to check their size.
+	var frame: Variant = _room._inputs.begin(method, arguments, ConnServerShared.clock.call())
+	if frame != null:
+		_link.send_input(frame)
 	_bytes -= size + ENVELOPE_BYTES + _room.name.length()
 	_messages -= 1
 
