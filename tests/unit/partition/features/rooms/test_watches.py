@@ -204,7 +204,7 @@ def test_a_disconnected_watcher_learns_of_its_removal_even_if_it_lists_no_room(s
     scene.world.put(OAK, guests=[], wood=9)
     scene.ann.rooms.clear()
     scene.world.resume(scene.ann)
-    assert heard(scene.ann) == ["removed"]
+    assert heard(scene.ann) == ["room.gap", "removed"]
     scene.check_nothing_remains()
 
 
