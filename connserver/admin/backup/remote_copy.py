@@ -64,7 +64,8 @@ class RemoteCopy:
         """Copy these files of a directory, and replace any that are there."""
         if names:
             paths = [str(directory), self.location]
-            _output(self._run("copy", "--ignore-times", "--no-traverse", paths=paths, names=names))
+            # With --no-traverse, rclone would try to create the bucket, which a key for one bucket may not.
+            _output(self._run("copy", "--ignore-times", paths=paths, names=names))
 
     def download(self, names: Collection[str], directory: Path, show: Callable[[str], None]) -> None:
         """Copy those of these files that exist into a directory."""
