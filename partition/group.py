@@ -7,7 +7,7 @@ clocks; times are passed in as Unix seconds.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from math import inf
 from random import Random
 
@@ -42,6 +42,7 @@ from partition.features.sessions.auth.logins import GameFull, LoginMustWait
 from partition.features.sessions.auth.waiting_logins import WaitingLogins
 from partition.features.sessions.builtins import BuiltinServices
 from partition.features.sessions.client_calls import ClientCalls
+from partition.features.sessions.eras import NO_ERA
 from partition.features.sessions.held_calls import HeldCalls
 from partition.features.sessions.missed_outputs import ALL_OUTPUTS
 from partition.features.sessions.people import People
@@ -218,8 +219,8 @@ class Group:
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
 
-    def load(self, on_turn: Callable[[Turn], None] | None = None) -> None:
-        """Load sessions, rooms, outbox messages and timers from the store.
+    def load(self, on_turn: Callable[[Turn], None] | None = None, era: int = NO_ERA) -> None:
+        """Load sessions, rooms, outbox messages and timers from the store. `era` is that of the group's log.
 
         Loading finishes an interrupted reload, which can write more than fits one log entry. `on_turn` then
         receives the turns that are full, and must commit them before any later turn.
@@ -237,22 +238,24 @@ class Group:
             self.stops.load(session.logged_in for _, session in self.system_objects.all(StoredSession))
             self.core.drains.load()
             self.states.load()
-            self._load_registries(on_turn)
+            with self._passing_full_turns(on_turn):
+                for registry in self._registries:
+                    registry.load()
             for part in dependents:
                 part.load()
             self.states.refresh()
             self.inputs.refresh()
             self._end_orphans()
+            with self._passing_full_turns(on_turn):
+                sessions.eras.load(era)
 
-    def _load_registries(self, on_turn: Callable[[Turn], None] | None) -> None:
+    def _passing_full_turns(self, on_turn: Callable[[Turn], None] | None) -> AbstractContextManager[None]:
         def end_if_large() -> None:
             if on_turn is not None and self.turn_size > TURN_BYTES:
                 # Not `end_turn`, which would overwrite the stored time before `downtime` has read it.
                 on_turn(self.turn.finish())
 
-        with self.turn.ended_by(end_if_large):
-            for registry in self._registries:
-                registry.load()
+        return self.turn.ended_by(end_if_large)
 
     # --- time and turns ---
 
@@ -458,8 +461,6 @@ class Group:
     def kick(self, user: int) -> int:
         """End all sessions of a user; returns how many there were."""
         with self.event():
-            if name := self.dispatcher.user_name(user):
-                self.core.recording.kick(name)
             return self.session_services.terminator.kick(user)
 
     def close_room(self, name: str, now: float) -> None:

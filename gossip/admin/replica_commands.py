@@ -222,6 +222,7 @@ class ReplicaCommands:
 def _highest_era_and_view(request: BeginEra, archived: GroupArchive | ArchiveFailed) -> tuple[int, int]:
     """What the new era must exceed: the highest numbers that the command has seen, or the archive has."""
     era, view = request.above or (0, 0)
+    era = max(era, request.cluster_era)
     if isinstance(archived, ArchiveFailed):
         return era, view
     return max(era, archived.era), max(view, archived.view)

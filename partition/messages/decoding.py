@@ -8,6 +8,7 @@ import msgspec
 
 from connserver.errors import WireError
 from connserver.protocol.records import record_reader
+from partition.messages.era_operations import AnnounceEra, CheckViewer
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
 from partition.messages.operations import (
     ActAsBot,
@@ -99,6 +100,7 @@ Known: TypeAlias = (
     | PlaceEntry | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
     | SlotReport | SlotGrant | PassSlot
     | RemoveUser | StartRoom | SendAfterJoins | RepeatJoinReply | Detour
+    | AnnounceEra | CheckViewer
 )  # fmt: skip
 
 

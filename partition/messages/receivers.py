@@ -10,6 +10,7 @@ from connserver.protocol.watch_rooms import room_id
 from partition.messages import operations as op
 from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
+from partition.messages.era_operations import AnnounceEra, CheckViewer
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
 from partition.messages.room_operations import Detour, RemoveUser, RepeatJoinReply, SendAfterJoins, StartRoom
 from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
@@ -70,7 +71,9 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.holder
         case world.StateWanted():
             return operation.oid
-        case world.ReplicateState():
+        case CheckViewer():
+            return operation.session
+        case world.ReplicateState() | AnnounceEra():
             return object_id(operation.first, 0)
         case world.SetBlockers():
             return operation.chunk

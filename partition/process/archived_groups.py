@@ -15,10 +15,12 @@ from connserver.storage.connection import BoundedConnection, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import stored_groups
 from partition.archive.sql import WHOLE_BOUNDS, lacks_split
+from partition.features.sessions.eras import StoredEra
 from partition.process.regrouping import KINDS, regrouped
 
 READ_BEGUN: Final = "SELECT partition_groups, complete FROM cluster FOR UPDATE"
 READ_KINDS: Final = "SELECT oid, kind, schema, data FROM objects WHERE kind = ANY(%s)"
+READ_ERAS: Final = "SELECT group_id, era, first_partition FROM partition_groups WHERE archived_op > 0"
 WRITE: Final = (
     "INSERT INTO objects (oid, kind, schema, data) VALUES (%s, %s, %s, %s) "
     "ON CONFLICT (oid) DO UPDATE SET kind = excluded.kind, schema = excluded.schema, data = excluded.data"
@@ -36,6 +38,13 @@ def regroup(
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
     write_images(connection, regrouped(images, even_groups(begun), after, round_, is_split=is_split))
+
+
+def add_missing_eras(connection: BoundedConnection) -> None:
+    """Record the groups' eras in data of release 0.8.0 or earlier, so that they notice a recovery."""
+    recorded = {from_bigint(oid) for oid, *_ in connection.execute(READ_KINDS, ([StoredEra.KIND],))}
+    images = [StoredEra(group, era).image(first) for group, era, first in connection.execute(READ_ERAS)]
+    write_images(connection, [image for image in images if image.oid not in recorded])
 
 
 def write_images(connection: BoundedConnection, changes: list[Image]) -> None:

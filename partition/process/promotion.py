@@ -176,7 +176,7 @@ def promote(
         purge=purger.start if purger is not None else None,
     )
     group: Group = _group(services, backup, dispatcher, background.start, host)
-    loading_turns = _load(group, services.clock())
+    loading_turns = _load(group, backup.era, services.clock())
     receipts = Receipts(backup.retained)
     deadline: Deadline = Deadline(
         services.plugins.current.time_limits.shortest,
@@ -365,13 +365,13 @@ def _group(
     return group
 
 
-def _load(group: Group, now: float) -> list[Turn]:
+def _load(group: Group, era: int, now: float) -> list[Turn]:
     """Load a group, and return the turns that this has filled."""
     turns: list[Turn] = []
     group.set_time(now)
     gc.disable()  # what is loaded mostly stays, so a collection would only lengthen the pause
     try:
-        group.load(turns.append)
+        group.load(turns.append, era)
         gc.freeze()
     finally:
         gc.enable()

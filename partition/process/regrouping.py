@@ -3,6 +3,8 @@
 Objects keep their IDs, so only group-wide state changes: the plugin set and its secrets, the round, and calls
 between groups. A call in flight becomes one that its target's new group has sent to itself. It therefore runs
 exactly once and before all later calls, and the numbering of calls restarts.
+
+Only data that has gone back in time is regrouped, so each group is also told to revoke its sessions.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
 from partition.features.rooms.downtime import StoredTime
+from partition.features.sessions.eras import StoredEra
 from partition.features.sessions.missed_outputs import MISSED
 from partition.kernel.outbox import Outbox
 from partition.kernel.suspects import SUSPECT, inherited
@@ -41,7 +44,7 @@ from partition.versions.plugin_set import (
 
 CALLS: Final = (OUTBOX_MESSAGE, OUTBOX, CURSOR, ROUND, MISSED, StoredTime.KIND, GROUPS, NEXT)
 PLUGINS: Final = (PLUGIN_SET_KIND, CODE)
-KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, SUSPECT, COUNTER)
+KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, StoredEra.KIND, SUSPECT, COUNTER)
 """The objects that `regrouped` needs."""
 
 
@@ -63,7 +66,7 @@ def regrouped(
     before = max((begun, *_split_groups(store)), key=len)
     is_same = before == after
     code = {} if is_same else read_code(store)
-    rebuilt_kinds = {*CALLS, StoredSecrets.KIND, SUSPECT}
+    rebuilt_kinds = {*CALLS, StoredSecrets.KIND, StoredEra.KIND, SUSPECT}
     if not is_same:
         rebuilt_kinds.update(PLUGINS)
     # These are all deleted, unless a new group writes the same ID below.
@@ -80,6 +83,7 @@ def regrouped(
         new = Store()
         new.load([counter] if counter is not None else [])
         objects = SystemObjects(new, TurnBuilder())
+        objects.place(StoredEra(group, is_restored=True).image(first))
         if len(after) > 1:
             objects.write(object_id(first, ROUND_LOCAL), ROUND, {"round": round_})
         if is_split:

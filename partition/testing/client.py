@@ -73,6 +73,8 @@ class Client:
         """By room, the number of the last input that was sent. `_acks` has the last acknowledged one."""
         self._acks: dict[str, int] = {}
         self._worlds: dict[str, WorldView] = {}
+        self._join_fields: dict[str, Message] = {}
+        """By room, the arguments of the last join."""
         self._cluster = cluster
         self._last_id = 0
 
@@ -208,9 +210,7 @@ class Client:
 
     def _receive_reply(self, reply: Message) -> None:
         if reply["msg"] == "session.resume" and reply["status"] != 0:
-            self.closed = str(reply["error"])
-            self.connected = False
-            self.resume_error = reply
+            self._on_resume_refused(reply)
         number = reply.get("id")
         if type(number) is not int or not self.connected:
             return
@@ -219,7 +219,24 @@ class Client:
             return  # a repeated request can be answered twice
         self.replies[number] = reply
         if request["msg"] == "room.join":
-            self._seen(reply.get("room", request.get("room")), reply.get("seq"))
+            room = reply.get("room", request.get("room"))
+            self._seen(room, reply.get("seq"))
+            self._join_fields[str(room)] = {
+                name: value for name, value in request.items() if name not in ("msg", "id", "room")
+            }
+
+    def _on_resume_refused(self, reply: Message) -> None:
+        self.closed = str(reply["error"])
+        self.connected = False
+        self.resume_error = reply
+
+    def _forget_session(self) -> None:
+        """Prepare for a new login. Unanswered requests may have run, so they are not repeated."""
+        self.closed = ""
+        self.resume_error = {}
+        self.last_event = 0
+        for state in (self.unanswered, self.rooms, self._shared, self._inputs, self._acks):
+            state.clear()
 
     def _receive_event(self, event: Message) -> None:
         number = event.get("n")

@@ -34,6 +34,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher, Observer
 from partition.features.ledger.merging import Merge
 from partition.features.sessions.auth.login_handlers import refuses_build
+from partition.features.sessions.eras import StoredEra
 from partition.group import Group
 from partition.kernel.crash_guard import NoCrashGuard
 from partition.kernel.handlers.effects import Outcome
@@ -593,6 +594,9 @@ class Cluster:
         if merge.unused_selectors:
             raise ValueError(f"{min(merge.unused_selectors)!r} matches nothing that would be applied again")
         stored |= {image.oid: image for image in merge.changes(backup.groups)}
+        for number, first in enumerate(backup.groups.firsts):
+            mark = StoredEra(number, is_restored=True).image(first)
+            stored[mark.oid] = mark
         self._deploy(backup.plugins)
         self._lose_globals()
         self.gateway.boot += 1

@@ -154,6 +154,26 @@ class FakeGateway:
         self.send(client, RequestKind.RESUME, 1, body, "session.resume")
         self.send_unanswered(client)
 
+    def log_in_if_revoked(self, client: Client) -> bool:
+        """Replace a session that a restore has revoked, as a library does. Returns whether there was one."""
+        sessions = self._cluster.groups[client.group].sessions.of_user(named_id("user", client.user))
+        own = next((each for each in sessions if client.token.startswith(f"{each.oid:016x}.")), None)
+        if own is None or own.tokens:
+            return False
+        self._reconnect(client)
+        client._forget_session()
+        client.unanswered[LOGIN] = {"msg": "login", "id": LOGIN}
+        self.send_unanswered(client)
+        self._cluster.settle()
+        self._cluster.wait(lambda: LOGIN in client.replies)
+        reply = client.replies.pop(LOGIN)
+        if reply["status"] != 0:
+            client._on_resume_refused(reply)
+            return True
+        for room in list(own.rooms):
+            client.call("room.join", room=room, **client._join_fields.get(room, {}))
+        return True
+
     def _reconnect(self, client: Client) -> None:
         del self.clients[client.connection]
         client.connection = self.new_connection()

@@ -264,7 +264,9 @@ class TestWorld:
         Raises `ClientError` with the error `session_expired` if the client was disconnected for too long and
         has to log in again, and with the gate's `code` if that turns it away.
         """
-        self._cluster.resume(client)
+        has_logged_in = self._cluster.gateway.log_in_if_revoked(client)
+        if not has_logged_in:
+            self._cluster.resume(client)
         if client.resume_error.get("gate"):
             raise error_of(client.resume_error)
         if client.closed:
@@ -439,6 +441,8 @@ class TestWorld:
         """Return to a backup and apply the later [ledger](ledger.md), as `cs-cluster restore` does.
 
         `leave_out` takes the values of `--leave-out`. All clients are disconnected, and the clock goes on.
+        No session can be resumed: `TestWorld.resume` logs a client of the backup in again, and rejoins its
+        restored rooms.
 
         Example:
 

@@ -40,6 +40,7 @@ from connserver.storage.programs import find_programs
 from connserver.storage.schema import apply_migrations, create_version_table, ensure_schema
 from connserver.storage.tables import own_tables
 from gossip.placement.node_folder import NodeFolder
+from partition.features.sessions.eras import StoredEra
 from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration
@@ -317,6 +318,12 @@ def test_a_backup_of_an_earlier_version_is_restored(postgres: str, tmp_path: Pat
         assert rows == [(2, 0, 31)] * 2
         things = connection.execute("SELECT oid, data FROM objects WHERE kind = 'thing'").fetchall()
         assert things == [(-7, b"\x80")]
+        drop_tables(connection)
+    with new_world(postgres) as (cluster, _):
+        cluster.ask("restore", str(file))
+    with psycopg.connect(postgres) as connection:
+        eras = connection.execute("SELECT data FROM objects WHERE kind = 'cs.era'").fetchall()
+        assert eras == [(StoredEra(group=0, era=1).image(0).data,)], "so that `recover` ends its sessions"
 
 
 def back_up(config: ClusterConfig, target: Path | str) -> WrittenBackup:

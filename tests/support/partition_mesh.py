@@ -13,6 +13,7 @@ from connserver.protocol.ids import Groups, even_groups, named_id
 from connserver.protocol.model import pack, unpack
 from connserver.protocol.shared_changes import apply
 from partition.declared.plugin_table import PluginTable
+from partition.features.sessions.eras import StoredEra
 from partition.objects.store import Store
 from partition.process.regrouping import KINDS, regrouped
 from tests.support.shards import Shards, as_gateway
@@ -290,7 +291,8 @@ class Mesh(Shards):
         stored = {image.oid: image for image in self.images()}
         kept = [image for image in stored.values() if image.kind in KINDS]
         for image in regrouped(kept, self.ranges, even_groups(groups), 5):
-            stored[image.oid] = image
+            if image.kind != StoredEra.KIND:  # nothing is lost here, so the sessions can continue
+                stored[image.oid] = image
         self.begun = even_groups(groups)
         self.continue_from(stored.values(), self.begun)
 

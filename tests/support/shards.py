@@ -12,6 +12,7 @@ from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import pack
 from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher
+from partition.features.sessions.eras import NO_ERA
 from partition.group import Group
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
@@ -31,6 +32,8 @@ class Shards:
     """`groups` groups and one gateway (boot 1); every turn commits at once."""
 
     def __init__(self, plugins: PluginTable, groups: int = 2) -> None:
+        self.eras: dict[int, int] = {}
+        """By group, the era in which its next worker starts."""
         self.groups = groups
         self.begun = self.ranges = even_groups(groups)
         """The groups with which it began, and those that it has."""
@@ -62,7 +65,7 @@ class Shards:
             background=lambda work, caller: None,
         )
         group.set_time(self.now)
-        group.load()
+        group.load(era=self.eras.get(number, NO_ERA))
         return group
 
     def reload(self, number: int) -> None:

@@ -65,10 +65,13 @@ RENUMBER_HISTORY: Final = (
 
 def load_as_it_is(dsn: str, backup: BackupFile) -> None:
     """Load a backup into an empty database, keeping the identity of its original cluster."""
+    from partition.interface.archive import add_missing_eras
+
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         if _owner(connection, dsn) is not None:
             raise _has_world(dsn)
         backup.load(connection, lambda rows: None)
+        add_missing_eras(connection)
 
 
 def load_as(

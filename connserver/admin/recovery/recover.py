@@ -30,6 +30,7 @@ from connserver.cluster.admin_api.recovery import (
     TakeArchive,
 )
 from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.outage import find_outage
 from connserver.errors import ClusterError
 
@@ -205,12 +206,13 @@ def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
     """Begin all eras, then wait until the groups are served. One group's error does not stop the others."""
     groups = []
     failures = []
+    cluster_era = _highest_era(admin, sources)
     for source in sources:
         try:
             if source.keeps_era:
                 era, _ = source.above
             else:
-                era = _begin_era(admin, source).era
+                era = _begin_era(admin, source, cluster_era).era
         except ClusterError as error:
             failures.append(f"group {source.group} has no new era: {error}")
             continue
@@ -235,7 +237,17 @@ def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
     return Recovered(groups)
 
 
-def _begin_era(admin: Admin, source: RecoverySource) -> EraBegun:
+def _highest_era(admin: Admin, sources: Sequence[RecoverySource]) -> int:
+    """Return the era that all new ones follow; see `partition.features.sessions.eras`."""
+    status = admin.call(GetStatus())
+    if status.level < FeatureLevel.DEPARTURES:
+        return 0
+    eras = [group.era for group in status.groups]
+    eras += [source.above[0] for source in sources]
+    return max(eras)
+
+
+def _begin_era(admin: Admin, source: RecoverySource, cluster_era: int) -> EraBegun:
     group = admin.call(GetStatus()).groups[source.group]
     request = BeginEra(
         group=source.group,
@@ -244,6 +256,7 @@ def _begin_era(admin: Admin, source: RecoverySource) -> EraBegun:
         above=source.above,
         # A node that has lost its disk may know only an earlier replica configuration.
         roster=None if group.since is None else (*group.since, group.replicas),
+        cluster_era=cluster_era,
     )
     reply = await_query(admin.clock, lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
     if not isinstance(reply, EraBegun):

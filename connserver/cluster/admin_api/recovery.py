@@ -148,6 +148,8 @@ class BeginEra(Request[EraBegun | Pending]):
     """The highest era and view known of any node, so that no number is used twice."""
     roster: ReplicaConfig | None = None
     """The era, number and nodes of the group's replica configuration, which a new process may not know."""
+    cluster_era: Number = 0
+    """The highest era of any group, which the new one also exceeds. From `FeatureLevel.DEPARTURES`."""
 
     def parse_result(self, result: object) -> EraBegun | Pending:
         """Only `Pending` has a tag, so msgspec cannot tell the two results apart."""

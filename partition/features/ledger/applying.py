@@ -11,7 +11,6 @@ from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.protocol.records import replace
 from partition.features.core import Core
 from partition.features.ledger.entries import OWED_STATES, Details, Entry, slot_of_fact
-from partition.features.ledger.recording import KICK
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import NOT_RUN, RequestMustWait
 from partition.kernel.handlers import policies
@@ -32,6 +31,8 @@ if TYPE_CHECKING:
 MAX_TIMEOUTS: Final = 3
 MAX_DECISION_TIMEOUTS: Final = 100
 """A listed payment can wait for an operator, but a listed ban lets its player in."""
+KICK: Final = "kick"
+"""The reference with which release 0.8.0 has recorded a kick. A restore revokes all sessions anyway."""
 NO_DETAILS: Final = "the ledger does not have what it takes to repeat it; credit or refund it by hand"
 
 
@@ -87,7 +88,6 @@ class Applying:
             self._sessions.roles.replace(entry.name, frozenset(details.arguments.get("roles", ())))
             self._ledger.succeed(oid, entry)
         elif entry.type == "access" and entry.reference == KICK:
-            self._sessions.terminator.kick(entry.target)
             self._ledger.succeed(oid, entry)
         else:
             raise ClientError("not_found", NO_DETAILS)
@@ -136,8 +136,8 @@ class Applying:
     def _prepare_user(self, decision: Entry) -> bool:
         """Create a decision's user if necessary. Returns False if the game has deleted that user."""
         core = self._core
-        if decision.type in ("access", "ban"):
-            self._sessions.terminator.kick(decision.target)  # or a revoked device could resume its session
+        if decision.type in ("access", "ban") and not self._ledger.is_replaying:
+            self._sessions.terminator.kick(decision.target)  # who could log in while the entry was listed
         if decision.target in core.store:
             return True
         if decision.expires:  # `Blanking` sets this when the user is deleted

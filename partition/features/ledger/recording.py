@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from connserver.cluster.admin_api.ledger import EntryType
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.records import replace
 from partition.features.ledger.entries import (
@@ -24,8 +23,6 @@ from partition.messages.pending_requests import PendingRequest
 from partition.objects.schema.kinds import USER
 
 OPERATOR: Final = "operator"
-KICK: Final = "kick"
-"""The reference of the entry that ends a user's sessions."""
 
 
 class Recording:
@@ -38,22 +35,16 @@ class Recording:
 
     def roles(self, name: str, roles: frozenset[str]) -> None:
         """Record all the roles that operators have granted to a user."""
-        self._by_operator("role", name, "", Details(arguments={"roles": sorted(roles)}).pack())
-
-    def kick(self, name: str) -> None:
-        """Record that an operator has ended a user's sessions, which a backup still has."""
-        self._by_operator("access", name, KICK, b"")
+        user = named_id(USER, name)
+        packed = Details(arguments={"roles": sorted(roles)}).pack()
+        entry = Entry(key=0, at=0, type="role", source=OPERATOR, target=user, name=name, packed=packed)
+        self._add(partition_of(user), entry)
 
     def erasure(self, user: int, source: str) -> None:
         """Record that an erasure has begun. The entry has no name."""
         expires = self._outcomes.now + PSEUDONYM_RETENTION_S
         entry = Entry(key=0, at=0, type="erasure", source=source, target=user, expires=expires)
         self._add(partition_of(user), entry)
-
-    def _by_operator(self, type: EntryType, name: str, reference: str, packed: bytes) -> None:
-        user = named_id(USER, name)
-        entry = Entry(key=0, at=0, type=type, source=OPERATOR, target=user, name=name)
-        self._add(partition_of(user), replace(entry, reference=reference, packed=packed))
 
     def _on_fact(self, fact: RecordFact, caller: Caller, request: PendingRequest | None) -> None:
         entry = Entry(

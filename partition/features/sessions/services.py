@@ -14,6 +14,7 @@ from partition.features.sessions.bots import Bots
 from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.connections import Connections
 from partition.features.sessions.direct_messages import DirectMessages
+from partition.features.sessions.eras import Eras
 from partition.features.sessions.erasures import Erasures
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.missed_outputs import MissedOutputs
@@ -51,6 +52,7 @@ class SessionServices:
         self.presence = Presence(
             sessions, memberships, outcomes, router, turn, core.user_hooks, core.host.stopwatch
         )
+        self.eras = Eras(core, self.presence)
         self.gate = Gate(core, people, self.presence)
         self.terminator = SessionTerminator(
             sessions, memberships, self.presence, outcomes, self.roles, core.router, self.gate.keeps_out

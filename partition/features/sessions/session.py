@@ -87,7 +87,10 @@ class Session(Struct):
     name: str
     roles: frozenset[str]
     tokens: list[str]
-    """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`."""
+    """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`.
+
+    A bot and a revoked session have none.
+    """
     binding: Binding | None
     expires: float
     """In Unix seconds. 0 while a client is connected, and for a bot, which never expires."""

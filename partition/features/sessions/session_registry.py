@@ -365,6 +365,11 @@ class SessionRegistry:
         self._disconnected[session.oid] = session
         self._write(session)
 
+    def revoke(self, session: Session) -> None:
+        """Disconnect a session for good. It holds its seats until its resume window has passed."""
+        session.tokens = []
+        self.disconnect(session)
+
     def set_lost(self, session: Session, *, lost: bool) -> None:
         """Store whether the session's disconnect has been reported."""
         session.lost = lost

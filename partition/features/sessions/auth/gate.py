@@ -166,8 +166,6 @@ class Gate:
 
     def resume_refusal(self, session: Session, build: int, address: str) -> ClientError | None:
         """Return why a session may not continue on a new connection."""
-        if self.is_restoring:
-            return restoring()
         error = self._ask(LOGIN, replace(caller_of_session(session), build=build), address, session.claims)
         if error is None:
             return None
@@ -238,7 +236,9 @@ class Gate:
         self._is_closing = True
 
     def keeps_out(self, session: Session, guard: CrashGuard) -> bool:
-        """Whether maintenance may be the reason why a disconnected session has not resumed."""
+        """Whether maintenance or a restore may be why a disconnected session's player has not returned."""
+        if self.is_restoring:
+            return True
         if self._stops.maintenance is None:
             return False
         if not self._stops.is_closed:

@@ -16,6 +16,7 @@ from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.recovery import ARCHIVE_CACHE_S, GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.cluster.admin_api.topology import SpreadGroups
+from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.errors import ClusterError, Retryable
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, process_status, route
@@ -236,6 +237,17 @@ class TestRecover:
         assert result.exit_code == 0 and "can be torn" in result.output
         expected = "released 07 unchanged; shop.buy on 08" if other == "ready" else "group 2 is not served"
         assert expected in result.output
+
+    @pytest.mark.parametrize(("level", "era"), [(KNOWN, 7), (OLDEST, None)])
+    def test_a_new_era_follows_those_of_all_groups(
+        self, lost: FakeCluster, level: int, era: int | None
+    ) -> None:
+        groups = [group_status(0, era=7), group_status(1, state="unavailable"), group_status(2)]
+        nodes = [node_status(name, "alive") for name in NODES]
+        lost.on["status"] = lambda **_: cluster_status(nodes=nodes, groups=groups, level=int(level))
+        result = run("recover", "1", "--yes")
+        assert result.exit_code == 0, result.exception
+        assert [request.get("cluster_era") for request in lost.requests("recover.begin")] == [era]
 
     def test_an_isolated_node_recovers_nothing(self, lost: FakeCluster) -> None:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")

@@ -121,7 +121,10 @@ def test_groups_with_different_plugins_keep_their_number() -> None:
     images = plugins_of("1", "2")
     with pytest.raises(ClusterError, match="set `partition_groups = 2`"):
         regrouped(images, even_groups(2), even_groups(3), 5)
-    assert {image.kind for image in regrouped(images, even_groups(2), even_groups(2), 5)} == {"cs.round"}
+    assert {image.kind for image in regrouped(images, even_groups(2), even_groups(2), 5)} == {
+        "cs.round",
+        "cs.era",
+    }
 
 
 def test_a_split_world_with_different_plugins_gets_a_number_of_groups_that_works() -> None:

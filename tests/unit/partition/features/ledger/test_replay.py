@@ -10,7 +10,7 @@ from connserver.cluster.admin_api.ledger import AssignPayment
 from connserver.cluster.admin_api.objects import RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser, KickUser
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import even_groups
+from connserver.protocol.ids import even_groups, parse_oid, partition_of
 from connserver.protocol.records import pack_record
 from connserver.testing import TestWorld
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
@@ -41,18 +41,31 @@ def test_every_group_keeps_players_out_until_the_end() -> None:
     shop.cluster.load_backup(backup, [])
     assert login(shop, "annabel") == login(shop, other.user) == "restoring"
     assert shop.world.http("POST", "/pay").status == 503
-    shop.cluster.resume(other)
-    assert other.resume_error["code"] == "restoring"
     shop.cluster.finish_replay()
     assert login(shop, other.user) == "ok"
 
 
-def test_the_sessions_of_a_backup_end() -> None:
+def test_restored_seats_are_held_while_the_replay_keeps_players_out() -> None:
     shop = Shop()
     shop.world.restore(shop.world.backup())
-    shop.world.advance(3_600)
-    shop.cluster.resume(shop.ann)
-    assert shop.ann.resume_error["error"] == "session_expired"
+    group = shop.cluster.groups[shop.ann.group]
+    group.core.ledger.is_replaying = True
+    shop.world.advance(300)
+    assert group.sessions.players
+    group.core.ledger.is_replaying = False
+    shop.world.advance(300)
+    assert not group.sessions.players
+
+
+def test_a_kick_that_release_0_8_0_has_recorded_is_not_listed() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    user = parse_oid(shop.ann.oid)
+    kick = Entry(key=0, at=0, type="access", source="operator", target=user, name="annabel", reference="kick")
+    shop.cluster.groups[shop.ann.group].core.recording._add(partition_of(user), kick)
+    shop.world.restore(backup)
+    assert len(shop.entries()) == 1
+    assert not shop.world.parked
 
 
 def test_a_webhooks_job_keeps_its_id() -> None:
