@@ -80,7 +80,8 @@ namespace ConnServer
             return first;
         }
 
-        void Deliver()
+        /// <summary>Delivers the buffered events now, if there is a handler.</summary>
+        public void Deliver()
         {
             while (buffered.Count > 0 && hasHandler())
                 Take().Deliver();

@@ -360,7 +360,7 @@ namespace ConnServer
             }
             if (room.EndReason == null || isAwaited)
                 return;
-            client.Deferred.Enqueue(room.Events.ScheduleDelivery);  // handlers are attached once the join returns
+            client.Deferred.Enqueue(room.Events.Deliver);  // handlers are attached once the join returns
             room.RaiseLeft();
         }
     }
