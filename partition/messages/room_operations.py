@@ -42,6 +42,8 @@ class RepeatJoinReply(Operation, tag="room.join.reply"):
     body: bytes
     follows_end: bool = False
     """The session has learned that the membership is over, and has asked for its replay."""
+    refusal: bytes = b""
+    """If set, it is sent instead of `body` once the membership is over."""
 
 
 class Detour(Operation, tag="room.detour"):

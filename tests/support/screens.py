@@ -66,6 +66,18 @@ class Table(RoomObject):
         perform(ctx, ctx.room(), script)
 
 
+@plugin.kind("shop")
+class Shop(Object):
+    is_open: bool = shared(True)
+
+    def on_watch(self, ctx: Context) -> bool:
+        return self.is_open
+
+    @method("shop.set", create=True)
+    def set_open(self, ctx: Context, is_open: bool) -> None:
+        self.is_open = is_open
+
+
 class Screen(Player):
     """A client. While it `is_deaf`, the server takes it for connected, and all that it is sent is lost."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.ids import format_oid
@@ -324,6 +325,9 @@ class Joins:
             answer = {"room": room.name, **answer, "key": format_oid(room.watched)}
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
+        is_second_join = former is not None and "key" in answer
+        if is_second_join and self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES:
+            answer["again"] = True  # see `RoomResumes.answer_second_join`
         body = b""
         reply = None
         if join.question is not None:

@@ -112,6 +112,9 @@ class Resumes:
         if reply.follows_end or (room is not None and reply.session in room.viewers):
             self._replies.send(reply.source, reply.body)
             return
+        if reply.refusal:
+            self._replies.send(reply.source, reply.refusal)
+            return
         # `Removed` is on its way to the session, which then asks for the replay.
         route = (reply.session, room_id(reply.room))
         self._router.send(reply.session, Detour(route, replace(reply, follows_end=True)))

@@ -14,7 +14,7 @@ import msgspec
 
 from connserver.errors import ClientError
 from connserver.limits import MATCHES_PER_USER, ROOM_NAME_CHARS
-from connserver.protocol.model import Message
+from connserver.protocol.model import Message, unpack
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import RoomKind
@@ -192,9 +192,11 @@ class Memberships:
         if joined.question is not None:
             if joined.inside and session is not None:
                 resent = self._outcomes.replies.take_resent(joined.question)
-            self._outcomes.replies.keep(
-                joined.question, joined.body, is_sent=not joined.searched, later=joined.later
-            )
+            is_sent = not joined.searched
+            if joined.searched and unpack(joined.body).get("again"):
+                self.resumes.answer_second_join(joined.body, room, joined.question)
+                is_sent = True
+            self._outcomes.replies.keep(joined.question, joined.body, is_sent=is_sent, later=joined.later)
         has_left = session is None or room not in session.rooms
         if joined.inside and joined.has_waited and has_left:
             # The join has waited in the room's group, for example for a loan, and the leave has overtaken it.

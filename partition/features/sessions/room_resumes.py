@@ -113,11 +113,15 @@ class RoomResumes:
             if not is_member and (never_sent or not positions.is_complete):
                 # A client that has the end would take a replay for a new membership, but ignores this.
                 self._send_bare_end(session, departures[-1])
+            self._mark_sent(session, never_sent)  # or they would end a later watch of the same object
             return []
-        for departure in missed:
+        self._mark_sent(session, missed)
+        return missed
+
+    def _mark_sent(self, session: Session, departures: list[Departure]) -> None:
+        for departure in departures:
             sent = replace(departure, sent_to=session.binding or NOT_CONNECTED, at=self._outcomes.now)
             self._sessions.set_departure(session, sent)
-        return missed
 
     def _profile(self, session: Session) -> Message:
         plugins = self._outcomes.plugins
@@ -172,6 +176,9 @@ class RoomResumes:
         if fields["status"] != 0:
             replies.send(request.source, reply)
             return
+        if fields.get("again"):
+            self.answer_second_join(reply, room, request)
+            return
         has_ended = room not in session.rooms
         if has_ended and not _has_departed(session, room):
             reason = self._left_reason(session, room)
@@ -191,6 +198,15 @@ class RoomResumes:
         else:
             repeat = RepeatJoinReply(room, session.oid, request.source, reply, follows_end=has_ended)
             self._router.send(room_id(room), repeat)
+
+    def answer_second_join(self, reply: bytes, room: str, request: PendingRequest) -> None:
+        """Have the room answer the join of a session that was already a member, or refuse it after the end.
+
+        Such a join brings no full state. After `room.left`, its success would make the client wait for one.
+        """
+        error = ClientError("refused", f"this membership of {room} has already ended", code="left")
+        repeat = RepeatJoinReply(room, request.session, request.source, reply)
+        self._router.send(room_id(room), replace(repeat, refusal=request.pack_error(error)))
 
     # --- ends of memberships ---
 

@@ -85,6 +85,36 @@ def test_a_cut_join_loses_no_event(history):
     assert scene.bob.story == [*past, "+bob", "after"]
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_members_second_join_ends_although_the_room_closes(is_cut):
+    for seed in range(30):
+        scene = Scene(seed, "table")
+        bob = scene.bob
+        bob.join("table")
+        bob.is_deaf = is_cut
+        ticket = bob.start("room.join", room="table")
+        scene.finish("close")
+        if is_cut:
+            bob.resume()
+        assert bob.story[:2] == ["+bob", "closed"], seed
+        assert ticket in bob.answers, seed
+
+
+def test_an_end_that_the_client_has_not_asked_for_spares_a_later_watch():
+    scene = Scene()
+    bob = scene.bob
+    scene.ann.call("shop.set", shop="shop:1", is_open=True)
+    name = bob.join("cs.watch:shop:1").name
+    bob.drop()
+    bob.start("room.leave", room=name)
+    for is_open in (False, True):
+        scene.ann.call("shop.set", shop="shop:1", is_open=is_open)
+    bob.resume()
+    bob.join("cs.watch:shop:1")
+    bob.resume()
+    assert bob.story == []
+
+
 def test_a_player_who_is_added_again_while_offline_sees_each_membership():
     scene = Scene()
     scene.bob.join(scene.name)
