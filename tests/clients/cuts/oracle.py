@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from connserver.limits import ROOM_HISTORY
@@ -44,9 +44,13 @@ def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[F
     if command.verb == "watch" and any(isinstance(version, str) for version in truth.village):
         allowed.add("refused")
     if command.verb == "world" and truth.world_removals:
-        allowed.add("forbidden")
+        allowed |= {"forbidden", "refused"}
+    if command.verb == "join" and _may_have_crossed_an_end(command, truth):
+        allowed.add("refused")
     if command.error not in allowed:
         yield Fault(f"{command.verb} fails with {command.error}", command)
+    if len(command.request_ids) > 1 and not (command.met_leave or player.expiries):
+        yield Fault("a join has hung until the library repeated it", command)
     if command.verb != "call":
         return
     runs = truth.runs_of(command.tag)
@@ -54,6 +58,12 @@ def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[F
         yield Fault(f"a call that ends with {command.error or 'success'} has run {runs} times", command)
     if not command.error and command.place != "plain" and command.result != {"tag": command.tag}:
         yield Fault("a call has a wrong result", command)
+
+
+def _may_have_crossed_an_end(join: Command, truth: Truth) -> bool:
+    """A member's second join is refused if the membership ends meanwhile. The join that began it is not."""
+    tickets = [each.ticket for each in truth.memberships(join.place) if each.reason in ("removed", "closed")]
+    return bool(tickets) and (join.tag not in tickets or join.met_leave or join.met_expiry)
 
 
 def _check_user(player: Player, truth: Truth) -> Iterator[Fault]:
@@ -103,7 +113,8 @@ def _check_rooms(views: list[View], memberships: list[Membership], history: int)
         if len(begun) > 1:
             yield Fault("a join has run twice, or one view spans two memberships", (view, begun))
             continue
-        verdicts = [(list(_compare(view, each, history)), each) for each in begun or unseen]
+        candidates = [*begun, *_readmissions(begun[0], memberships)] if begun else unseen
+        verdicts = [(list(_compare(view, each, history)), each) for each in candidates]
         if not verdicts:
             yield Fault("a view has no membership", view)
             continue
@@ -116,15 +127,24 @@ def _check_rooms(views: list[View], memberships: list[Membership], history: int)
             yield Fault("the player holds a seat without a view", membership)
 
 
+def _readmissions(first: Membership, memberships: list[Membership]) -> Iterator[Membership]:
+    """A join returns one view. If the game removes and adds the player before that, it is the newer one."""
+    later = memberships[memberships.index(first) + 1 :]
+    return takewhile(lambda each: each.room == first.room and not each.ticket, later)
+
+
 def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
     """Yield the rules that are broken if the view is meant to show this membership."""
     numbers: list[int] = []
+    # A failover can lose a membership's end. The gap then has one more number, which stands for the state.
+    final = view.events[-1] if view.events else None
+    is_end_lost = view.met_failure and isinstance(final, Gap) and final.last == membership.last + 1
     for event in view.events:
         if isinstance(event, Gap):
             numbers += range(event.first, event.last + 1)
             if event.cause != "gone" and not (event.cause == "skipped" and view.met_expiry):
                 yield f"a gap has the cause {event.cause}"
-            if event.last > membership.last - ROOM_HISTORY:
+            if event.last > membership.last - ROOM_HISTORY and not (is_end_lost and event is final):
                 yield "a gap is reported for events that the room retains"
         elif event.startswith(membership.room):
             numbers.append(int(event.partition(":")[2]))
@@ -137,7 +157,7 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
         del jumps[0]  # what precedes it is from a membership of the expired session, which no join returned
     if jumps:
         yield "events are repeated, swapped or skipped"
-    if numbers and numbers[-1] > membership.last:
+    if numbers and numbers[-1] > membership.last and not is_end_lost:
         yield "an event from after the end arrives"
     first = max(1, membership.first - history)
     if numbers and numbers[0] < first and not view.met_expiry:
@@ -149,7 +169,7 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
         return
     if membership.last not in numbers:
         yield "the last events are missing"
-    if view.state != membership.state:
+    if view.state != membership.state and not is_end_lost:
         yield "the last state differs"
     if view.reason != membership.reason:
         yield f"the view is {view.reason or 'open'}, but the membership is {membership.reason or 'open'}"
@@ -163,9 +183,12 @@ def _check_plain_room(player: Player, truth: Truth, history: int) -> Iterator[Fa
     if sum(view.is_open for view in player.views_of("plain")) != truth.plain_members.count(player.name):
         yield Fault("client and server disagree on the membership", truth.plain_members)
     for view in player.views_of("plain"):
-        start = sent.index(view.events[0]) if view.events and view.events[0] in sent else len(sent)
-        end = start + len(view.events)
-        if view.events != sent[start:end]:
+        events = list(view.events)
+        if view.met_failure and not view.is_open and events and isinstance(gap := events[-1], Gap):
+            events[-1:] = sent[gap.first - 1 : gap.last]  # a failover has lost the membership's end
+        start = sent.index(events[0]) if events and events[0] in sent else len(sent)
+        end = start + len(events)
+        if events != sent[start:end]:
             yield Fault("events are repeated, swapped or skipped", (view, sent))
         if view.is_given_up:
             continue
@@ -186,16 +209,20 @@ def _check_watch(view: View, truth: Truth) -> Iterator[Fault]:
     if view.is_given_up:
         return
     evidence = (view, truth.village)
-    if view.state not in truth.village:
+    is_end_lost = bool(view.reason and view.events)  # a watch that ends during a cut reports a gap
+    if view.state in truth.village:
+        later = truth.village[truth.village.index(view.state) + 1 :]
+    elif is_end_lost and not view.state:
+        later = truth.village
+    else:
         yield Fault("the state is none that the player may see", evidence)
         return
-    later = truth.village[truth.village.index(view.state) + 1 :]
     reasons = [version for version in later if isinstance(version, str)]
     if view.reason == "lost" and view.met_expiry and reasons:
         return
     if view.reason and view.reason not in reasons:
         yield Fault(f"the reason {view.reason} is untrue", evidence)
-    elif later and later[0] != view.reason:
+    elif later and later[0] != view.reason and not is_end_lost:
         yield Fault("the last state differs", evidence)
 
 

@@ -46,6 +46,9 @@ class Command:
     met_leave: bool = False
     """Whether the player left the place meanwhile, after which a library may repeat a join."""
     met_expiry: bool = False
+    met_failure: bool = False
+    request_ids: set[int] = field(default_factory=set)
+    """For a join with a ticket, the ids under which the library has sent it."""
     later_events: list[str] = field(default_factory=list)
     """For a join of the plain room, events that the friend has sent after it took effect."""
     ended: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
@@ -66,6 +69,7 @@ class View:
     is_given_up: bool = False
     """Whether the player has called `leave`."""
     met_expiry: bool = False
+    met_failure: bool = False
 
     @property
     def is_open(self) -> bool:
@@ -124,13 +128,27 @@ class Player:
         self.start("close")
         del self._puppet.listeners[self.name]
 
+    def note_failure(self, process: str) -> None:
+        self._trace.add("KILLED", process)
+        for each in self._unfinished():
+            each.met_failure = True
+
+    def note_request_ids(self) -> None:
+        by_tag = {command.tag: command for command in self.commands}
+        for request in self._trace.requests():
+            if "ticket" in request:
+                by_tag[request["ticket"]].request_ids.add(request["id"])
+
+    def _unfinished(self) -> list[Command | View]:
+        return [*self.pending, *(view for view in self.views.values() if not view.reason)]
+
     def _record(self, kind: str, about: int, value: Any) -> None:
         self._trace.add("REPORT", f"{kind} {about}: {value}")
         if kind in ("result", "error"):
             self._end_command(self.commands[about], kind, value)
         elif kind == "login":
             self.expiries += 1
-            for each in (*self.pending, *(view for view in self.views.values() if not view.reason)):
+            for each in self._unfinished():
                 each.met_expiry = True
         else:
             self._update_view(self.views[about], kind, value)
@@ -150,6 +168,7 @@ class Player:
             view.place = command.place
             view.joins.append(command)
             view.met_expiry |= command.met_expiry
+            view.met_failure |= command.met_failure
         elif command.verb == "look":
             for number, state in enumerate(value):
                 if not self.views[number].reason:

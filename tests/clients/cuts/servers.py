@@ -9,7 +9,7 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.clients.cuts.trace import Trace
+from tests.clients.cuts.player import Player
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 
 GROUPS = 2
@@ -30,7 +30,7 @@ class Failures:
 
     def __init__(self, cluster: Cluster) -> None:
         self.count = 0
-        self.traces: set[Trace] = set()
+        self.players: set[Player] = set()
         self._cluster = cluster
         self._is_requested = asyncio.Event()
 
@@ -41,15 +41,16 @@ class Failures:
     async def run(self) -> None:
         while True:
             await self._is_requested.wait()
-            name = await asyncio.to_thread(self._kill_next)
+            name, pid = await asyncio.to_thread(self._next_victim)
+            os.kill(pid, signal.SIGKILL)
             self.count += 1
-            for trace in self.traces:
-                trace.add("KILLED", name)
+            for player in self.players:
+                player.note_failure(name)
             await asyncio.sleep(CALM_S)
             await asyncio.to_thread(wait_for, "the cluster's recovery", self._cluster.in_full, 30)
             self._is_requested.clear()
 
-    def _kill_next(self) -> str:
+    def _next_victim(self) -> tuple[str, int]:
         cycle, group = divmod(self.count, GROUPS + 1)
         processes = self._cluster.named()
         if group < GROUPS:
@@ -57,5 +58,4 @@ class Failures:
         else:
             gateways = sorted(name for name in processes if name.startswith("gw"))
             name = gateways[cycle % len(gateways)]
-        os.kill(processes[name], signal.SIGKILL)
-        return name
+        return name, processes[name]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from typing import Any
 
 import msgpack
 from websockets.frames import Frame, Opcode
@@ -21,14 +23,23 @@ class Trace:
         self._entries.append((time.monotonic() - self._started_at, label, content))
 
     def lines(self) -> Iterator[str]:
+        for time_s, label, message in self._messages(self._entries):
+            yield f"{time_s:7.3f} {label} {message}"
+
+    def requests(self) -> list[dict[str, Any]]:
+        """Return the requests that have reached a gateway."""
+        upstream = [entry for entry in self._entries if entry[1].endswith("->")]
+        return [json.loads(message) for _, _, message in self._messages(upstream) if message.startswith("{")]
+
+    def _messages(self, entries: list[tuple[float, str, str | bytes]]) -> Iterator[tuple[float, str, str]]:
         streams: defaultdict[str, bytearray] = defaultdict(bytearray)
-        for time_s, label, content in self._entries:
+        for time_s, label, content in entries:
             if isinstance(content, str):
-                yield f"{time_s:7.3f} {label} {content}"
+                yield time_s, label, content
                 continue
             streams[label] += content
             while message := _take_message(streams[label]):
-                yield f"{time_s:7.3f} {label} {message}"
+                yield time_s, label, message
 
 
 def _take_message(stream: bytearray) -> str:

@@ -40,7 +40,7 @@ class Trial:
         self._friend = Friend(self._friend_client, name)
 
     async def run(self) -> list[Fault]:
-        self._failures.traces.add(self.trace)
+        self._failures.players.add(self.player)
         async with self.line.listening():
             try:
                 async with asyncio.timeout(TIMEOUT_S):
@@ -50,7 +50,7 @@ class Trial:
             except ConnServerError:
                 return [Fault("a call of the friend fails", traceback.format_exc())]
             finally:
-                self._failures.traces.remove(self.trace)
+                self._failures.players.remove(self.player)
                 self.player.close()
                 await self._friend_client.close()
 
@@ -109,6 +109,7 @@ class Trial:
 
     async def _judge(self) -> list[Fault]:
         await self.player.finish_commands()
+        self.player.note_request_ids()
         faults = await self._poll(
             self.player, lambda truth: find_faults(self.player, truth, self._plan.history)
         )
