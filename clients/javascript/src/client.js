@@ -154,7 +154,7 @@ export class Client extends Shares {
     if (!user || user === this.user) return result;
     if (!this.#isReady) throw new SessionOver("closed");
     this.#send({ msg: "logout", next: this.#passesSlots ? user : undefined });
-    for (const room of this.rooms.values()) room.end("left");
+    for (const room of this.#allRooms) room.end("left");
     this.#abandonSession(new SessionOver("closed", "the client has signed in as another player"));
     this.rooms.clear();
     this.#token = this.oid = "";
@@ -548,7 +548,7 @@ export class Client extends Shares {
     }
     this.#calls.clear();
     this.#waiting = [];
-    for (const room of this.rooms.values()) {
+    for (const room of this.#allRooms) {
       clearTimeout(room.timer);
       room.stream.end(streamError);
     }
@@ -560,7 +560,7 @@ export class Client extends Shares {
     for (const { world } of this.#worlds.values()) world.restart(!this.#token);
     if (this.#token) {
       let size = 0;
-      const rooms = [...this.rooms.values()].filter(room => {
+      const rooms = this.#allRooms.filter(room => {
         room.earlyEvents = [];
         room.stale = room.isMember && room.key;
         // Messages before login have a small size limit. Unlisted rooms are replayed from the join.
@@ -628,7 +628,7 @@ export class Client extends Shares {
     else {
       this.#token = "";
       this.#stream.last = 0;
-      const calls = this.#inFlight, rooms = [...this.rooms.values()];
+      const calls = this.#inFlight, rooms = this.#allRooms;
       this.#calls.clear();
       for (const room of rooms) room.forget();
       for (const call of calls) {
@@ -761,6 +761,8 @@ export class Client extends Shares {
 
   // --- rooms ---
 
+  get #allRooms() { return [...this.rooms.values()]; }
+
   /** Handles a successful join reply. The join completes once the room's initial state has arrived. */
   #joined(call, reply) {
     const { room: name = call.room, key } = reply;
@@ -786,7 +788,7 @@ export class Client extends Shares {
    */
   #leave(call) {
     const { room: name } = call;
-    const target = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
+    const target = this.#allRooms.filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
     call.target = target;
     target.end("left");
     for (const other of this.#unanswered) if (joins(other) && covers(other, name)) other.retryUntil = 0;
@@ -810,11 +812,16 @@ export class Client extends Shares {
 
   #roomEvent(message) {
     const { msg, room: name } = message, [kind] = name.split(":", 1);
+    let room = this.rooms.get(name), pendingJoins = [];
+    if (msg === "room.rejected") {
+      // An input that was in flight when its membership ended is no mistake of the program.
+      if (room || this.#worlds.has(kind)) this.#warnRejected(message);
+      return;
+    }
     if (msg === "room.shared" || msg === "room.state") this.#clock.observe(message.t, localTime());
     // Only the whole state of an ordinary room has a `key`.
-    if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !this.rooms.get(name)?.isMember))
+    if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !room?.isMember))
       return this.#worldFrame(kind, message);
-    let room = this.rooms.get(name), pendingJoins = [];
     if (!room?.isMember) {
       if (this.#isLeaving(name) || !room && this.rooms.size >= ROOMS) return;
       room = this.#room(name);
@@ -852,7 +859,6 @@ export class Client extends Shares {
     catch (error) { return this.#lost(`unreadable message: ${error.message}`); }
     if ("status" in message) this.#reply(message);
     else if (message.msg === "session.gap") this.#stream.skip(message.from, message.to, "gone");
-    else if (message.msg === "room.rejected") this.#warnRejected(message);
     else if (message.room && message.msg.startsWith("room.")) this.#roomEvent(message);
     else if (message.msg !== "keepalive") this.#directEvent(message);
     if (message.msg !== "ping" && message.msg !== "keepalive") this.#lastTrafficAt = now();

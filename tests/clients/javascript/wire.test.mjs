@@ -60,6 +60,13 @@ test("a rejection warns once for each method and error", async context => {
   assert.deepEqual(warnings, ["input move was rejected: bad_argument: why", "input move was rejected: forbidden: why"]);
 });
 
+test("an input that was in flight at the end of its room causes no warning", async context => {
+  const { receive } = await enter(context);
+  receive({ msg: "room.left", room: ROOM, reason: "closed" });
+  receive({ msg: "room.rejected", room: ROOM, input: 1, method: "move", error: "forbidden", reason: "not a member" });
+  assert.deepEqual(warnings, []);
+});
+
 test("a burst of short messages is padded once, and only after a recent input", async context => {
   const { client, room, sent } = await enter(context, {}, { wake_bytes: 512 });
   async function paddings(...texts) {
