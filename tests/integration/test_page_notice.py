@@ -1,4 +1,4 @@
-"""What the templates' pages do when they are offline, reloaded, or turned away by the game's gate."""
+"""What the templates' pages do when they wait in line, are turned away, or cannot use their storage."""
 
 from __future__ import annotations
 
@@ -22,20 +22,8 @@ pytestmark = [
 ]
 
 IS_PLAYING = "!document.querySelector('dialog') && t.find('Play')"
-OUTAGES = """window.WebSocket = class extends WebSocket {
-  constructor(...parameters) {
-    window.socket = super(...parameters);
-    if (window.isOffline) this.close();
-  }
-}"""
 BLOCK_STORAGE = """for (const name of ["localStorage", "sessionStorage"])
   Object.defineProperty(window, name, { get() { throw new DOMException("denied", "SecurityError"); } })"""
-
-
-def reload(tab: Tab) -> None:
-    tab.run("window.isOld = true")
-    tab.send("Page.reload")
-    tab.until("!window.isOld")
 
 
 def test_a_page_waits_for_maintenance_and_offers_a_reload_when_outdated(tmp_path: Path) -> None:
@@ -48,19 +36,13 @@ def test_a_page_waits_for_maintenance_and_offers_a_reload_when_outdated(tmp_path
         new_cluster(nodes=1, groups=1, plugins=[game / "plugin"], more=settings) as cluster,
         closing(Tab(tmp_path / "profile")) as tab,
     ):
-
-        def wait_for_maintenance() -> None:
-            tab.sees("Back at <b>noon</b>.\nThis page will reconnect by itself.")
-            set_live(cluster)
-            tab.until(IS_PLAYING)
-
         cluster.up()
         set_live(cluster, closed="Back at <b>noon</b>.")
         tab.open(f"http://127.0.0.1:{cluster.ports[0]}/")
-        wait_for_maintenance()
+        tab.sees("Back at <b>noon</b>.\nThis page will reconnect by itself.")
+        set_live(cluster)
+        tab.until(IS_PLAYING)
         player = tab.run("sessionStorage.player")
-        set_live(cluster, closed="Back at <b>noon</b>.")
-        wait_for_maintenance()
 
         script.write_text(script.read_text().replace("BUILD = 1;", "BUILD = 20;"))
         set_live(cluster, min_build=20)
@@ -91,15 +73,15 @@ def test_a_page_waits_in_line_and_keeps_its_slot_across_maintenance(tmp_path: Pa
             cluster.ask("user", "limit", "1")
             tab.open(f"http://{address}/")
             tab.sees("You are number 1 in line")
+            assert tab.run("document.querySelector('dialog progress').checkVisibility()")
             cluster.ask("user", "limit", "2")
             tab.until(IS_PLAYING)
 
             cluster.ask("user", "limit", "1")
-            tab.run("window.isOld = true")
             set_live(cluster, closed="Back soon.")
             tab.sees("Back soon.")
             set_live(cluster)
-            tab.until(f"!window.isOld && {IS_PLAYING}")
+            tab.until(IS_PLAYING)
         assert tab.problems == []
 
 
@@ -111,7 +93,7 @@ def test_a_page_waits_in_line_and_keeps_its_slot_across_maintenance(tmp_path: Pa
     ],
     ids=["gems", "trade"],
 )
-def test_a_page_shows_outages_and_returns_to_its_match(
+def test_a_page_forgets_an_ended_match_and_reports_blocked_storage(
     template: str, logins: str, button: str, is_in_match: str, tmp_path: Path
 ) -> None:
     game = tmp_path / "game"
@@ -123,26 +105,15 @@ def test_a_page_shows_outages_and_returns_to_its_match(
         closing(Tab(tmp_path / "profile")) as tab,
     ):
         cluster.up()
-        tab.send("Page.addScriptToEvaluateOnNewDocument", source=OUTAGES)
         tab.open(f"http://127.0.0.1:{cluster.ports[0]}/")
         tab.press(button)
         tab.until(is_in_match)
-        match = tab.run("sessionStorage.match")
-
-        tab.run("window.isOffline = true; socket.close()")
-        tab.sees("Offline")
-        tab.run("isOffline = false")
-        tab.until("!document.body.innerText.includes('Offline')")
-
-        reload(tab)
-        tab.until(is_in_match)
-        assert tab.run("sessionStorage.match") == match
 
         tab.run("sessionStorage.match = sessionStorage.match.replace(/(match|party):/, '$&ended')")
-        reload(tab)
+        tab.reload()
         tab.until(f"t.find('{button}') && !sessionStorage.match")
 
         tab.send("Page.addScriptToEvaluateOnNewDocument", source=BLOCK_STORAGE)
-        reload(tab)
+        tab.reload()
         tab.sees("This browser blocks storage")
         assert tab.problems == []

@@ -109,6 +109,11 @@ class Tab:
         self.send("Page.navigate", url=url)
         self.until("document.readyState === 'complete'", url)
 
+    def reload(self) -> None:
+        self.run("window.isOld = true")
+        self.send("Page.reload")
+        self.until("!window.isOld && document.readyState === 'complete'")
+
     def until(self, look: str, what: str = "") -> None:
         """Wait until an expression is true in the page. Evaluation errors are ignored meanwhile, because the
         page may be partly rendered or reloading.
