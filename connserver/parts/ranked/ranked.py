@@ -360,6 +360,12 @@ class Ranked(Part):
                 news = {key: value for key, value in entrant.items() if key in ("online", "avoided")}
                 self._call_queue(ctx, record, self._queues.set_online, sent_at=ctx.now, **news)
 
+    @part.hook("leave-queue", "on_leave")
+    def _cancel_at_logout(self, ctx: Context, me: Object) -> None:
+        record = self._record(ctx, me.named)
+        if record and not record.offer and not ctx.online(me):
+            self._withdraw(ctx, record, "cancelled")
+
     def _note_block_change(self, ctx: Context, player: str) -> None:
         record = self._record(ctx, player)
         if record and record.state == "searching":

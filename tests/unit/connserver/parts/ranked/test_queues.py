@@ -70,6 +70,17 @@ def test_an_offline_player_is_not_matched(way: str) -> None:
     assert game.records() == ([PLAYING] * 2 if way == "returns" else [UNRATED, SEARCHING])
 
 
+@pytest.mark.parametrize("is_reloaded", [True, False])
+def test_a_logout_cancels_the_search_unless_another_tab_is_open(is_reloaded: bool) -> None:
+    game = Game()
+    ann, _ = game.players
+    game.search(ann)
+    if is_reloaded:
+        game.world.drop(ann)
+    game.world.login(ann.user).call("logout")
+    assert game.records() == [UNRATED if is_reloaded else SEARCHING]
+
+
 def test_a_party_needs_the_consent_of_every_member() -> None:
     game = Game(4, team_size=2)
     ann, bob, *others = game.players
