@@ -167,7 +167,7 @@ class Leave(Operation, tag="room.leave"):
     question: PendingRequest | None = None
 
 
-class Departure(Record, omit_defaults=True, kw_only=True):
+class Departure(Row, kw_only=True):
     """How a membership has ended that its client did not leave; see `sessions.room_resumes`.
 
     * `number`: that of the membership's last join.

@@ -44,17 +44,26 @@ class FormerViewer(Row):
 
 
 class Ending(StoredRecord):
-    """A room at the time `at`, when the sessions in `viewers` were removed. `events` end with `last`."""
+    """A room at the time `at`, when the sessions in `viewers` were removed.
+
+    `events` are the newest of those after the `seq` `since`, and end with `last`.
+    """
 
     KIND: ClassVar[str] = "cs.room.ending"
 
     room: str
     secret: str
     at: float
+    since: int
     last: int
     events: list[bytes]
     state: Snapshot | None
     viewers: dict[int, FormerViewer]
+
+    def covers(self, room: Room, now: float, since: int, state: Snapshot | None) -> bool:
+        """Whether it has everything for a further viewer, who is entitled to the events after `since`."""
+        is_same_moment = (self.room, self.at, self.last) == (room.name, now, room.history.last)
+        return is_same_moment and self.since <= since and self.state == state
 
     @property
     def size(self) -> int:
@@ -79,11 +88,20 @@ class _Index:
         for session, viewer in ending.viewers.items():
             self.by_viewer[ending.room, session, viewer.number] = ending
 
+    def add_viewers(self, ending: Ending, viewers: dict[int, FormerViewer]) -> None:
+        ending.viewers.update(viewers)
+        self.size += VIEWER_BYTES * len(viewers)
+        for session, viewer in viewers.items():
+            self.by_viewer[ending.room, session, viewer.number] = ending
+
     def remove(self, key: int) -> None:
         ending = self.by_id.pop(key)
         self.size -= ending.size
         for session, viewer in ending.viewers.items():
             self.by_viewer.pop((ending.room, session, viewer.number), None)
+
+    def newest(self) -> Ending | None:
+        return next(reversed(self.by_id.values()), None)
 
     def oldest(self) -> int:
         return next(iter(self.by_id))
@@ -119,17 +137,27 @@ class Endings:
         clients = [viewer for viewer in viewers if BOT_ROLE not in viewer.roles]
         if not clients or core.dispatcher.level < FeatureLevel.DEPARTURES:
             return
-        _, events = room.history.since(min(viewer.since or 0 for viewer in clients))
+        since = min(viewer.since or 0 for viewer in clients)
+        state = self._states.snapshot(room)
+        former = {each.session: FormerViewer(each.number, each.roles, each.view) for each in clients}
+        is_missed = any(viewer.binding == NOT_CONNECTED for viewer in clients)
+        newest = self._unstored.newest()
+        if not is_missed and newest is not None and newest.covers(room, core.turn.now, since, state):
+            is_another_session = newest.viewers.keys().isdisjoint(former)
+            if is_another_session:  # a handler is removing a crowd
+                self._unstored.add_viewers(newest, former)
+                return
+        _, events = room.history.since(since)
         ending = Ending(
             room=room.name,
             secret=room.secret,
             at=core.turn.now,
+            since=since,
             last=room.history.last,
             events=last_within(events, ENDING_EVENT_BYTES),
-            state=self._states.snapshot(room),
-            viewers={each.session: FormerViewer(each.number, each.roles, each.view) for each in clients},
+            state=state,
+            viewers=former,
         )
-        is_missed = any(viewer.binding == NOT_CONNECTED for viewer in clients)
         if is_missed and self._can_store(ending.size):
             oid = core.objects.allocate(partition_of(room.oid))
             core.objects.put(oid, ending)

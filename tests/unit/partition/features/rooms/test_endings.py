@@ -152,6 +152,20 @@ def test_what_is_kept_is_bounded_and_expires(monkeypatch):
     assert not scene.stored
 
 
+def test_a_crowd_that_one_handler_removes_shares_an_ending(monkeypatch):
+    monkeypatch.setattr(endings, "ENDINGS_BYTES", 5_000)
+    scene = Scene(name="plain")
+    crowd = [Screen(scene.mesh, name) for name in ("cid", "dan", "eve")]
+    for screen in crowd:
+        screen.join("plain")
+        screen.is_deaf = True
+    scene.ann.call("room.send", room="plain", text="x" * 3_000)
+    scene.ann.call("game.direct", name="plain", script="leave cid, leave dan, leave eve")
+    for screen in crowd:
+        screen.resume()
+        assert screen.story == ["x" * 3_000, "removed"]
+
+
 def test_an_erasure_drops_the_endings_that_name_its_user():
     scene = Scene()
     scene.bob.join(scene.name)
