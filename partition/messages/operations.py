@@ -222,6 +222,8 @@ class Resume(Operation, tag="room.resume", kw_only=True):
     """The session's ended memberships of this room that the client may have missed, oldest first."""
     is_member: bool = True
     """False if there is nothing to resume but `departures`."""
+    has_discarded: bool = False
+    """The client has nothing of the room, although this connection has been sent its state."""
 
 
 class ShowProfile(Operation, tag="room.profile"):

@@ -325,8 +325,7 @@ class Joins:
             answer = {"room": room.name, **answer, "key": format_oid(room.watched)}
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
-        is_second_join = former is not None and "key" in answer
-        if is_second_join and self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES:
+        if former is not None and self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES:
             answer["again"] = True  # see `RoomResumes.answer_second_join`
         body = b""
         reply = None

@@ -82,7 +82,7 @@ class Resumes:
             since = room.history.last
             viewer = Viewer(0, resume.session, resume.user, resume.name, NOT_CONNECTED, since=since)
         # A join that has waited can cause a second resume for the same connection.
-        is_first = resume.has_nothing and viewer.binding != resume.binding
+        is_first = resume.has_discarded or (resume.has_nothing and viewer.binding != resume.binding)
         was_online = room.is_online(viewer.user)
         known = room.member(viewer.user).profile if viewer.user in room.users else None
         viewer = self._rooms.add(

@@ -149,7 +149,10 @@ class ClientCalls:
             room = str(message.get("room"))
             if has_succeeded and memberships.is_remote_room(room):
                 memberships.repeat_leave_reply(room, request)
-                return
+            else:
+                core.reply_sender.repeat(session, cached, source)
+            memberships.resumes.follow_repeated_leave(session, room)
+            return
         if msg == "room.join" and (reply := session.replies[cached]) is not None:
             request = PendingRequest(session.oid, key, source, msg, message.get("id"))
             memberships.resumes.repeat_join_reply(session, reply, str(message.get("room")), request)

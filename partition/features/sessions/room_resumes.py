@@ -79,6 +79,18 @@ class RoomResumes:
         for room in sorted(session.rooms):
             self._send(session, self._resume_of(session, room, profile))
 
+    def follow_repeated_leave(self, session: Session, room: str) -> None:
+        """Send a membership again that a plugin has begun since a leave, whose reply a resume has overtaken.
+
+        Until a client has that reply, it discards all that it gets from the room.
+        """
+        positions = _positions_of(session)
+        was_sent_whole = positions.wants_events and positions.is_complete and room not in positions.seen
+        is_supported = self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES
+        if room in session.rooms and was_sent_whole and is_supported:
+            resume = self._resume_of(session, room, None)
+            self._send(session, replace(resume, seq=SINCE_JOIN, has_discarded=True))
+
     def catch_up(self, session: Session, room: str, profile: Message | None = None) -> None:
         """Have one room send the present connection what the client has missed."""
         positions = _positions_of(session)
@@ -99,10 +111,12 @@ class RoomResumes:
         """Return the departures from a room that are to be replayed, and record them as sent."""
         positions = _positions_of(session)
         departures = [each for each in session.departures if each.room == room]
+        is_member = room in session.rooms
+        if is_watch_room(room):  # only the client begins a watch, so it has no use for earlier ones
+            departures = [] if is_member else departures[-1:]
         if not departures or departures[-1].sent_to == session.binding:
             return []
         never_sent = [each for each in departures if each.sent_to == NOT_CONNECTED]
-        is_member = room in session.rooms
         if room in positions.seen:
             missed = [each for each in departures if each.sent_to != session.binding]
         elif room in positions.joining and not is_member:
@@ -113,15 +127,11 @@ class RoomResumes:
             if not is_member and (never_sent or not positions.is_complete):
                 # A client that has the end would take a replay for a new membership, but ignores this.
                 self._send_bare_end(session, departures[-1])
-            self._mark_sent(session, never_sent)  # or they would end a later watch of the same object
             return []
-        self._mark_sent(session, missed)
-        return missed
-
-    def _mark_sent(self, session: Session, departures: list[Departure]) -> None:
-        for departure in departures:
+        for departure in missed:
             sent = replace(departure, sent_to=session.binding or NOT_CONNECTED, at=self._outcomes.now)
             self._sessions.set_departure(session, sent)
+        return missed
 
     def _profile(self, session: Session) -> Message:
         plugins = self._outcomes.plugins
@@ -202,7 +212,7 @@ class RoomResumes:
     def answer_second_join(self, reply: bytes, room: str, request: PendingRequest) -> None:
         """Have the room answer the join of a session that was already a member, or refuse it after the end.
 
-        Such a join brings no full state. After `room.left`, its success would make the client wait for one.
+        After `room.left`, a client would take its success for a new membership, and wait for the state.
         """
         error = ClientError("refused", f"this membership of {room} has already ended", code="left")
         repeat = RepeatJoinReply(room, request.session, request.source, reply)

@@ -194,7 +194,8 @@ class SessionRegistry:
     def resume_dequeued(self, session: Session) -> None:
         """Record that such a resume is about to run, or was given up."""
         session.queued_resumes -= 1
-        session.retry_by = self.turn.now + RESUME_RETRY_S
+        if session.binding is None:  # a gateway can resend a resume that has already succeeded
+            session.retry_by = self.turn.now + RESUME_RETRY_S
 
     def is_resuming(self, session: Session) -> bool:
         """Whether a session is disconnected only because this worker is busy."""

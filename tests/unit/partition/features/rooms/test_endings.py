@@ -5,7 +5,7 @@ import pytest
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import DEPARTURES_PER_SESSION
 from partition.features.rooms import endings
-from tests.support.screens import Screen, new_mesh
+from tests.support.screens import Screen, name_in, new_mesh
 
 ENDS = [("close", "closed"), ("leave bob", "removed")]
 LAST_STATE = {"winner": "ann", "hands": {"bob": "ace of bob"}, "laps": {"ann": 3}, "starters": []}
@@ -98,6 +98,33 @@ def test_a_members_second_join_ends_although_the_room_closes(is_cut):
             bob.resume()
         assert bob.story[:2] == ["+bob", "closed"], seed
         assert ticket in bob.answers, seed
+
+
+def test_a_resent_second_join_does_not_revive_a_plain_membership():
+    scene = Scene(name="lobby")
+    bob = scene.bob
+    bob.join("lobby")
+    bob.is_deaf = True
+    ticket = bob.start("room.join", room="lobby")
+    scene.mesh.drain()
+    scene.ann.call("game.direct", name="lobby", script="leave bob")
+    bob.resume()
+    assert bob.answers[ticket].result.code == "left"
+    assert not bob.session.rooms
+
+
+@pytest.mark.parametrize("group", range(3))
+def test_a_player_who_is_added_again_during_a_cut_leave_gets_the_room(group):
+    scene = Scene(name=name_in(new_mesh(), group, "room", "table:"))
+    bob = scene.bob
+    bob.join(scene.name)
+    bob.is_deaf = True
+    bob.start("room.leave", room=scene.name)
+    scene.mesh.drain()
+    scene.finish("join bob")
+    bob.resume()
+    assert bob.story == ["+bob", "+bob"]
+    assert bob.session.rooms[scene.name].shared == LAST_STATE
 
 
 def test_an_end_that_the_client_has_not_asked_for_spares_a_later_watch():
