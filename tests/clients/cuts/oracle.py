@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import pairwise, takewhile
+from dataclasses import replace
+from itertools import combinations, pairwise, takewhile
 from typing import NamedTuple
 
 from connserver.limits import ROOM_HISTORY
@@ -12,10 +13,17 @@ from tests.clients.cuts.plan import PLACES, ROOMS
 from tests.clients.cuts.player import Command, Gap, Player, View
 from tests.clients.cuts.truth import Membership, Truth
 
+KNOWN_LIMIT = "a resume has fitted two memberships"
+"""A resume names only a room and a `seq`, so no server can get these right. They are counted separately."""
+
 
 class Fault(NamedTuple):
     rule: str
     evidence: object
+
+    @property
+    def is_known_limit(self) -> bool:
+        return self.rule.endswith(KNOWN_LIMIT)
 
 
 def find_faults(player: Player, truth: Truth, history: int) -> Iterator[Fault]:
@@ -62,6 +70,8 @@ def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[F
 
 def _may_have_crossed_an_end(join: Command, truth: Truth) -> bool:
     """A member's second join is refused if the membership ends meanwhile. The join that began it is not."""
+    if join.place == "plain":
+        return any(tag.startswith(FAREWELL) for tag in truth.plain_events)
     tickets = [each.ticket for each in truth.memberships(join.place) if each.reason in ("removed", "closed")]
     return bool(tickets) and (join.tag not in tickets or join.met_leave or join.met_expiry)
 
@@ -89,7 +99,13 @@ def _check_place(place: str, player: Player, truth: Truth, history: int) -> Iter
         if view.entries != entries:
             yield Fault("listeners disagree with the state", view)
     if place in ROOMS:
-        yield from _check_rooms(views, truth.memberships(place), history)
+        memberships = truth.memberships(place)
+        faults = list(_check_rooms(views, memberships, history))
+        if faults and any(
+            _is_spliced(view, memberships, history, player.resumed_at[place]) for view in views
+        ):
+            faults = [Fault(KNOWN_LIMIT, faults)]
+        yield from faults
     elif place == "plain":
         yield from _check_plain_room(player, truth, history)
     elif place == "watch":
@@ -129,8 +145,35 @@ def _check_rooms(views: list[View], memberships: list[Membership], history: int)
 
 def _readmissions(first: Membership, memberships: list[Membership]) -> Iterator[Membership]:
     """A join returns one view. If the game removes and adds the player before that, it is the newer one."""
-    later = memberships[memberships.index(first) + 1 :]
-    return takewhile(lambda each: each.room == first.room and not each.ticket, later)
+    return takewhile(lambda each: not each.ticket, memberships[memberships.index(first) + 1 :])
+
+
+def _last_number(event: str | Gap) -> int:
+    return event.last if isinstance(event, Gap) else int(event.partition(":")[2])
+
+
+def _is_spliced(view: View, memberships: list[Membership], history: int, resumed_at: set[int]) -> bool:
+    """Whether a resume has named a `seq` that fits two memberships, and the view has followed the later."""
+
+    def fits(membership: Membership, seq: int) -> bool:
+        return membership.first - 1 - (history if membership.ticket else 0) <= seq <= membership.last
+
+    for seq in resumed_at:
+        received = sum(_last_number(event) <= seq for event in view.events)
+        before = replace(view, events=view.events[:received], is_given_up=True)
+        for earlier, later in combinations([each for each in memberships if fits(each, seq)], 2):
+            is_same_name = view.place == "table" or earlier.room == later.room
+            if not is_same_name or earlier.reason not in ("removed", "closed"):
+                continue
+            if not any(_compare(view, earlier, history)) or any(_compare(before, earlier, history)):
+                continue
+            has_begun_it = earlier.ticket in [join.tag for join in view.joins]
+            if not has_begun_it and not any(_compare(view, later, history)):
+                continue
+            after = replace(view, events=[f"{later.room}:{seq}"] * bool(seq) + view.events[received:])
+            if not any(_compare(after, replace(later, first=max(1, seq)), 0)):
+                return True
+    return False
 
 
 def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
@@ -147,7 +190,7 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
             if event.last > membership.last - ROOM_HISTORY and not (is_end_lost and event is final):
                 yield "a gap is reported for events that the room retains"
         elif event.startswith(membership.room):
-            numbers.append(int(event.partition(":")[2]))
+            numbers.append(_last_number(event))
         elif view.met_expiry:
             numbers.clear()  # the room has ended, and the new session has joined another of the same name
         else:
@@ -169,7 +212,10 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
         return
     if membership.last not in numbers:
         yield "the last events are missing"
-    if view.state != membership.state and not is_end_lost:
+    state = view.state
+    if view.reason and view.met_failure:  # a failover can lose the last update of a fast field
+        state = {**state, "spots": membership.state["spots"]}
+    if state != membership.state and not is_end_lost:
         yield "the last state differs"
     if view.reason != membership.reason:
         yield f"the view is {view.reason or 'open'}, but the membership is {membership.reason or 'open'}"

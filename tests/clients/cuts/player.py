@@ -82,6 +82,8 @@ class Player:
         self.commands: list[Command] = []
         self.views: defaultdict[int, View] = defaultdict(View)
         self.expiries = 0
+        self.resumed_at: defaultdict[str, set[int]] = defaultdict(set)
+        """By the kind of room, each `seq` that the library has sent in a resume."""
         self.ended = asyncio.Event()
         self.late_reports: list[str] = []
         """Those about a command or view that had already ended."""
@@ -133,11 +135,13 @@ class Player:
         for each in self._unfinished():
             each.met_failure = True
 
-    def note_request_ids(self) -> None:
+    def note_requests(self) -> None:
         by_tag = {command.tag: command for command in self.commands}
         for request in self._trace.requests():
             if "ticket" in request:
                 by_tag[request["ticket"]].request_ids.add(request["id"])
+            for listed in request.get("rooms", ()):
+                self.resumed_at[listed["room"].partition(":")[0]].add(int(listed["seq"]))
 
     def _unfinished(self) -> list[Command | View]:
         return [*self.pending, *(view for view in self.views.values() if not view.reason)]

@@ -33,16 +33,18 @@ class Results:
     def add(self, trial: Trial, faults: list[Fault]) -> None:
         player = trial.player
         views = player.views.values()
+        rules = {fault.rule for fault in faults if not fault.is_known_limit}
         self.counts.update(
             trials=1,
-            failed=int(bool(faults)),
+            failed=int(bool(rules)),
+            ambiguous=sum(fault.is_known_limit for fault in faults),
             commands=len(player.commands),
             cuts=trial.line.cuts_made,
             expiries=player.expiries,
             gaps=sum(isinstance(event, Gap) for view in views for event in view.events),
             endings=sum(view.reason in ("closed", "removed") for view in views),
         )
-        for rule in {fault.rule for fault in faults}:
+        for rule in rules:
             self.broken_rules[rule].append(player.name)
         if faults:
             lines = [*trial.trace.lines(), *(f"FAULT {rule}: {evidence}" for rule, evidence in faults)]

@@ -80,12 +80,16 @@ class Trial:
         self.line.go_down()
         await self._friend.wait_until_player_lacks("connection")
         line = Line(self._gateways, 0, self.trace, "reloaded ")
+        failures_before = self._failures.count
         async with line.listening():
             page = await self._open_page("second", line)
             await self._join_rooms(page, "reloaded")
             if self._plan.after_reload == "logout":
                 page.start("close")
                 await page.ended.wait()
+                await self._friend.wait_until_player_lacks("connection")
+                if self._failures.count > failures_before:
+                    return []  # a logout is sent only once, and may have been lost
                 page = await self._open_page("third", line)
             else:
                 for view in list(page.views.keys() - {0}):
@@ -109,7 +113,7 @@ class Trial:
 
     async def _judge(self) -> list[Fault]:
         await self.player.finish_commands()
-        self.player.note_request_ids()
+        self.player.note_requests()
         faults = await self._poll(
             self.player, lambda truth: find_faults(self.player, truth, self._plan.history)
         )
