@@ -242,7 +242,8 @@ class RoomResumes:
         latest_join = session.rooms.get(removed.room)
         is_current = latest_join is not None and latest_join <= removed.number
         if is_current:
-            self._sessions.leave_room(session, removed.room)
+            # A search that crosses the removal meets `on_join` again, whose decision stands.
+            self._sessions.forget_room(session, removed.room)
         if departure is None or session.bot:
             return
         if departure.last is None and not is_current:

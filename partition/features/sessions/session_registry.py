@@ -430,9 +430,7 @@ class SessionRegistry:
         return True
 
     def leave_room(self, session: Session, room: str) -> int:
-        """Record that the session has left a room, and return the number of its latest join."""
-        number = session.rooms.pop(room)
-        session.hears.pop(room, None)
+        """Like `forget_room`, but the session's pending searches may not return to that room either."""
         for other in self.of_user(session.user):
             searches = [pending for pending in other.searches.values() if room.startswith(f"{pending.kind}:")]
             # A search that was asked for before this leave must not put the session back into the room.
@@ -447,6 +445,12 @@ class SessionRegistry:
                 ]
             if searches and other is not session:
                 self._write(other)
+        return self.forget_room(session, room)
+
+    def forget_room(self, session: Session, room: str) -> int:
+        """Record that the session is no longer in a room, and return the number of its latest join."""
+        number = session.rooms.pop(room)
+        session.hears.pop(room, None)
         self._write(session)
         return number
 

@@ -100,6 +100,15 @@ def test_a_members_second_join_ends_although_the_room_closes(is_cut):
         assert ticket in bob.answers, seed
 
 
+def test_a_search_that_crosses_a_removal_is_not_undone():
+    for seed in range(30):
+        scene = Scene(seed, "table")
+        scene.bob.join("table")
+        scene.bob.start("room.join", room="table")
+        scene.finish("leave bob")
+        assert scene.bob.story in (["+bob", "removed"], ["+bob", "removed", "+bob"]), seed
+
+
 def test_a_resent_second_join_does_not_revive_a_plain_membership():
     scene = Scene(name="lobby")
     bob = scene.bob
