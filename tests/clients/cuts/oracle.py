@@ -14,7 +14,7 @@ from tests.clients.cuts.player import Command, Gap, Player, View
 from tests.clients.cuts.truth import Membership, Truth
 
 KNOWN_LIMIT = "a resume has fitted two memberships"
-"""A resume names only a room and a `seq`, so no server can get these right. They are counted separately."""
+"""A resume names only a room and a `seq`, so the server has to guess. Wrong guesses are only counted."""
 
 
 class Fault(NamedTuple):

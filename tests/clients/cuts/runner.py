@@ -50,8 +50,12 @@ class Results:
             lines = [*trial.trace.lines(), *(f"FAULT {rule}: {evidence}" for rule, evidence in faults)]
             (self.folder / f"{player.name}.txt").write_text("\n".join(lines) + "\n")
 
+    @property
+    def totals(self) -> str:
+        return ", ".join(f"{count} {name}" for name, count in self.counts.items())
+
     def __str__(self) -> str:
-        lines = [", ".join(f"{count} {name}" for name, count in self.counts.items())]
+        lines = [self.totals]
         for rule, names in sorted(self.broken_rules.items()):
             lines.append(f"{len(names):4}  {rule}: {' '.join(names[:5])}")
         if self.broken_rules:
@@ -91,6 +95,8 @@ async def _run_all(
             plan = make_plan(seed, has_worlds=LIBRARIES[library].has_worlds)
             trial = Trial(f"{library}-{seed}", plan, puppet, cluster.gateways, failures)
             results.add(trial, await trial.run())
+            if results.counts["trials"] % 100 == 0:
+                print(results.totals, flush=True)
 
     async def run_library(library: str) -> None:
         turns = asyncio.Semaphore(lanes)

@@ -10,13 +10,20 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.clients.cuts.player import Player
-from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+from tests.support.cluster import Cluster, new_cluster, wait_for
 
 GROUPS = 2
 RESUME_WINDOW_S = 6
-CALM_S = 8
+CALM_S = 15
 """The shortest time between two failures."""
-SETTINGS = f'{PATIENT}durability = "process"\n[auth]\nresume_window_s = {RESUME_WINDOW_S}\n'
+SETTINGS = f"""
+[replication]
+durability = "process"
+heartbeat_ms = 250
+suspicion_ms = 3000
+[auth]
+resume_window_s = {RESUME_WINDOW_S}
+"""
 
 
 @contextlib.contextmanager
