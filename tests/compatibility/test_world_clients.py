@@ -140,7 +140,7 @@ def test_released_libraries_play_on_a_3d_map_until_it_has_floors(cluster, start_
     assert all(f"{chr(200)}\n" in output for output in current)
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
 def test_todays_libraries_play_on_a_released_server(cluster, start_players, release):
     cluster.environment = Release.shared(release).environment
     cluster.up()

@@ -10,7 +10,7 @@ from connserver.cluster.feature_levels import OLDEST
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
 
-pytestmark = pytest.mark.parametrize("release", ["0.6.0", "0.7.0"], indirect=True, scope="session")
+pytestmark = pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0"], indirect=True, scope="session")
 
 PROGRAM = """
 from connserver.world import Avatar, TileMap, World, WorldState

@@ -63,7 +63,7 @@ def scenario(cluster: Cluster, encoding: Encoding, user: str, room: str) -> Iter
     with Voice(cluster.gateways[1], encoding) as voice:
         hello = voice.good("hello", protocol=1, client="a test")
         assert abs(int(hello.pop("time_ms")) / 1000 - time.time()) < 60
-        hello.pop("line", None)  # absent until the gateway learns the feature level of a new cluster
+        assert hello.pop("line")
         yield hello
         yield voice.good("ping", id=1, text='<a & "b">\n%41é', pos={"x": 1.5, "y": -2}, tags=["a", "b"])
         yield voice.good("ping", id="one", empty=[], nothing=None, none={}, yes=True)
