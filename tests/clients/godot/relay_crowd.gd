@@ -7,6 +7,7 @@ extends Node
 const PEERS := 8
 const FPS := 144
 const MAX_LAG := 2  # in datagrams
+const CLIENT_BYTES_PER_S := 49152  # enough only if a client's copies are compressed
 
 var _server := OS.get_cmdline_user_args()[0]
 var _is_host_authority := OS.get_cmdline_user_args()[1] == "host"
@@ -47,6 +48,8 @@ func _add_game() -> void:
 	_games.append(game)
 	while not game.has_entered():
 		await _play(1)
+	if not _is_timed and game != _games[0]:
+		game.endpoint()._client._link.relay_bytes_per_s = CLIENT_BYTES_PER_S
 	await _play(randi_range(10, 30))
 	_games[0].spawner.spawn(1 if _is_host_authority else peer.get_unique_id())
 
