@@ -95,6 +95,9 @@ class Friend:
         )
         versions.append(state if is_open else "removed")
 
+    async def allow_reload(self) -> None:
+        await self._client.call("friend.allow_reload", player=f"user:{self._player}")
+
     async def wait_until_player_lacks(self, what: Literal["session", "connection"]) -> None:
         while (await self._client.call("friend.find", player=f"user:{self._player}"))[what]:
             await asyncio.sleep(0.2)

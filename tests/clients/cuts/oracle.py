@@ -100,6 +100,8 @@ def _check_place(place: str, player: Player, truth: Truth, history: int) -> Iter
             yield Fault("listeners disagree with the state", view)
     if place in ROOMS:
         memberships = truth.memberships(place)
+        if player.expiries:
+            views = [_with_unseen_expiry(view, memberships) for view in views]
         faults = list(_check_rooms(views, memberships, history))
         if faults and any(
             _is_spliced(view, memberships, history, player.resumed_at[place]) for view in views
@@ -141,6 +143,14 @@ def _check_rooms(views: list[View], memberships: list[Membership], history: int)
     for membership in unseen:
         if membership.ticket and not membership.reason:
             yield Fault("the player holds a seat without a view", membership)
+
+
+def _with_unseen_expiry(view: View, memberships: list[Membership]) -> View:
+    """A library keeps a room to which the game has added the player, so it can predate its first join."""
+    welcomes = [[f"{each.room}:{each.first}"] for each in memberships if each.reason and not each.ticket]
+    if view.events[:1] not in welcomes:
+        return view
+    return replace(view, met_expiry=True, joins=[replace(join, met_expiry=True) for join in view.joins])
 
 
 def _readmissions(first: Membership, memberships: list[Membership]) -> Iterator[Membership]:
@@ -185,6 +195,8 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
     for event in view.events:
         if isinstance(event, Gap):
             numbers += range(event.first, event.last + 1)
+            if view.met_expiry and not membership.ticket and event.last < membership.first:
+                continue  # the game has added the new session, ahead of its own join with history
             if event.cause != "gone" and not (event.cause == "skipped" and view.met_expiry):
                 yield f"a gap has the cause {event.cause}"
             if event.last > membership.last - ROOM_HISTORY and not (is_end_lost and event is final):

@@ -144,7 +144,9 @@ class Player:
                 self.resumed_at[listed["room"].partition(":")[0]].add(int(listed["seq"]))
 
     def _unfinished(self) -> list[Command | View]:
-        return [*self.pending, *(view for view in self.views.values() if not view.reason)]
+        leaving = {command.place for command in self.pending if command.verb == "leave"}
+        views = [view for view in self.views.values() if not view.reason or view.place in leaving]
+        return [*self.pending, *views]
 
     def _record(self, kind: str, about: int, value: Any) -> None:
         self._trace.add("REPORT", f"{kind} {about}: {value}")

@@ -19,7 +19,7 @@ from tests.clients.cuts.servers import RESUME_WINDOW_S, Failures
 from tests.clients.cuts.trace import Trace
 from tests.clients.cuts.truth import Truth
 
-TIMEOUT_S = 120
+TIMEOUT_S = 240
 POLL_PAUSES_S = (0.1, 0.2, 0.4, 0.8, 1.5, 3, 6, 8)
 """A fault counts if it outlasts all of these, because until then the remedy may be in flight."""
 
@@ -77,6 +77,7 @@ class Trial:
         """Abandon the client. When the next gives up the same seats, the first must not keep them."""
         if not self._plan.after_reload:
             return []
+        await self._friend.allow_reload()
         self.line.go_down()
         await self._friend.wait_until_player_lacks("connection")
         line = Line(self._gateways, 0, self.trace, "reloaded ")

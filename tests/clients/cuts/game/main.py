@@ -36,6 +36,7 @@ def write_journal(ctx: Context, user: str, key: str, **record: Any) -> None:
 class Player(Object):
     tags: list[str] = shared([])
     has_session: bool = False
+    may_reload: bool = False
 
     def find(self, ctx: Context) -> dict[str, bool]:
         return {"session": self.has_session, "connection": ctx.online(self)}
@@ -51,6 +52,14 @@ class Player(Object):
 @plugin.on_join
 def begin_session(ctx: Context, me: Player) -> None:
     me.has_session = True
+    if not me.may_reload:
+        # A login whose reply is lost leaves a session behind, but the journal knows only of users.
+        ctx.kick(me, others=True)
+
+
+@plugin.method("friend.allow_reload")
+def allow_reload(ctx: Context, me: Player, player: Player) -> None:
+    player.may_reload = True
 
 
 @plugin.on_expire
