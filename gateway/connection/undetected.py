@@ -43,6 +43,10 @@ def why_refused(first: bytes) -> str:
 
 def farewell(first: bytes, code: int, reason: str) -> bytes:
     """The closing message for a client that has sent only `first`."""
+    is_rejected = code == CloseCode.UNSUPPORTED  # it may have sent only blanks, which `first` omits
+    if not first and not is_rejected:
+        # A browser opens spare connections, and would take these bytes for the response to its next request.
+        return b""
     if is_http(first) or first.startswith(TLS):  # HTTP libraries recognize a response where they expect TLS
         status = _STATUSES.get(code, HTTPStatus.SERVICE_UNAVAILABLE)
         return http.response(status, f"{reason}\n")

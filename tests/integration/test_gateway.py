@@ -229,7 +229,7 @@ def test_logins_and_unfinished_messages_have_a_timeout(tmp_path: Path) -> None:
         assert idle.receive()["error"] == "timeout"
         assert slow.receive()["error"] == "timeout"
         assert [idle.rest(), slow.rest()] == [b"", b""]
-        assert b"no login" in silent.rest()
+        assert silent.rest() == b"", "a browser would take it for the response to its next request"
 
 
 def test_keepalive_when_idle(tmp_path: Path) -> None:

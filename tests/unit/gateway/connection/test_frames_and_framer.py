@@ -135,7 +135,9 @@ def test_anything_else_is_closed_with_the_reason(data: bytes, reason: str) -> No
 @pytest.mark.parametrize(
     ("data", "code", "beginning"),
     [
-        (b"", 1008, b'{"msg":"goodbye","code":1008,"reason":"why"}\n'),
+        (b"", 1008, b""),
+        (b"", 1012, b""),
+        (b"G", 1008, b'{"msg":"goodbye","code":1008,"reason":"why"}\n'),
         (b"G", 1012, b'{"msg":"goodbye","code":1012,"reason":"why"}\n'),
         (b"GET / HTTP/1.1\r\n", 1008, b"HTTP/1.1 408 Request Timeout\r\n"),
         (b"GET / HTTP/1.1\r\n", 1012, b"HTTP/1.1 503 Service Unavailable\r\n"),
