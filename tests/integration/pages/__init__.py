@@ -1,0 +1,1 @@
+"""The pages of the templates, judged by what two players see in Chromium."""
