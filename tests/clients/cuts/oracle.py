@@ -270,7 +270,7 @@ def _check_watch(view: View, truth: Truth) -> Iterator[Fault]:
     is_end_lost = bool(view.reason and view.events)  # a watch that ends during a cut reports a gap
     if view.state in truth.village:
         later = truth.village[truth.village.index(view.state) + 1 :]
-    elif is_end_lost and not view.state:
+    elif is_end_lost and not any(view.state.values()):  # an empty state keeps its top-level maps
         later = truth.village
     else:
         yield Fault("the state is none that the player may see", evidence)
