@@ -148,14 +148,17 @@ class CallRouter:
             else:
                 self._handlers[type(operation)](operation)
 
-    def deliver_early(self, is_urgent: Callable[[Operation], bool]) -> bool:
-        """Execute some of the queued local operations now, in order. They must run no plugin code.
+    def deliver_early(self, classes: frozenset[type[Operation]], is_urgent: Callable[[Any], bool]) -> bool:
+        """Execute the urgent local operations of these classes now, in order. They must run no plugin code.
 
         Returns False if such operations may remain, because they have to go through the outbox.
         """
         if not self._outbox.all_received(self._group):
             return False
-        for operation in list(filter(is_urgent, self._local)):
+        if classes.isdisjoint(map(type, self._local)):
+            return True  # a fast path, because a handler that removes a crowd comes here for each member
+        urgent = [each for each in self._local if type(each) in classes and is_urgent(each)]
+        for operation in urgent:
             if self._turn.size > TURN_BYTES or not self._outbox.all_received(self._group):
                 return False
             self._local.remove(operation)

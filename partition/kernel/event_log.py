@@ -13,13 +13,25 @@ from partition.kernel.system_objects import Fields, SystemObjects
 
 
 class EventLog:
-    """A ring buffer of the last `size` events, numbered from 1 and stored as `kind` from the id `first` on.
+    """A ring buffer of the last `size` events, stored as `kind` from the id `first` on.
 
     `number` names the stored field for the event's number, and `extra` holds constant fields to store with
-    each event. `is_new` means that nothing is stored yet, so there is nothing to load.
+    each event. `is_new` means that nothing is stored yet, so there is nothing to load. The numbers
+    begin after `base`.
     """
 
-    __slots__ = ("_events", "_extra", "_last", "_number", "_objects", "_size", "_unread", "first", "kind")
+    __slots__ = (
+        "_events",
+        "_extra",
+        "_last",
+        "_number",
+        "_objects",
+        "_size",
+        "_unread",
+        "base",
+        "first",
+        "kind",
+    )
 
     def __init__(
         self,
@@ -31,6 +43,7 @@ class EventLog:
         number: str,
         extra: Fields | None = None,
         is_new: bool,
+        base: int = 0,
     ) -> None:
         self.kind = kind
         self.first = first
@@ -40,13 +53,14 @@ class EventLog:
         self._extra = extra or {}
         self._unread = not is_new
         self._events: OrderedDict[int, bytes] = OrderedDict()
-        self._last = 0
+        self.base = base
+        self._last = base
 
     def _read(self) -> None:
         self._unread = False
         stored = self._objects.read_block(self.first, self._size, self.kind)
         self._events.update(sorted((fields[self._number], fields["body"]) for fields in stored))
-        self._last = next(reversed(self._events), 0)
+        self._last = next(reversed(self._events), self.base)
 
     def __len__(self) -> int:
         if self._unread:
@@ -55,7 +69,7 @@ class EventLog:
 
     @property
     def last(self) -> int:
-        """The number of the newest event; 0 if there was none."""
+        """The number of the newest event; `base` if there was none."""
         if self._unread:
             self._read()
         return self._last
@@ -90,7 +104,9 @@ class EventLog:
         """Whether the place of the following event proves that there is none."""
         oid = self.first + (number + 1) % self._size
         fields = self._objects.read(oid, self.kind)
-        return number >= 0 and (fields[self._number] <= number if fields else oid not in self._objects)
+        return number >= self.base and (
+            fields[self._number] <= number if fields else oid not in self._objects
+        )
 
     def delete(self) -> None:
         """Delete the stored events."""

@@ -96,6 +96,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     * `party`: (user, session) for the others who need seats too. Session 0 means all of the user's sessions.
     * `continuation`: the continuation that awaits the result, or 0.
     * `has_waited`: the session's later operations may have overtaken it.
+    * `has_siblings`: a plugin adds a user who has further sessions, whose joins may follow.
     """
 
     room: str
@@ -120,6 +121,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     party: list[tuple[int, int]] = field(default_factory=list, name="company")
     continuation: int = 0
     has_waited: bool = False
+    has_siblings: bool = False
 
     @property
     def is_bot(self) -> bool:

@@ -248,7 +248,8 @@ class Downtime:
             return False
         for viewer in room.viewers.values():
             if viewer.binding == NOT_CONNECTED:
-                if viewer.lost and self._was_restart:  # see RESTART_S
+                is_away = viewer.lost and not room.is_online(viewer.user)  # a new login may have replaced it
+                if is_away and self._was_restart:  # see RESTART_S
                     return True
             elif viewer.binding[0] not in self._gateways:  # it looks connected, but its gateway is not back
                 return True

@@ -24,9 +24,6 @@ from partition.messages.operations import Close, Move, Refusal, Return, Send
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.room_operations import Detour, RemoveUser, SendAfterJoins, StartRoom
 
-ARRIVAL_S = 30.0
-"""How long a room remembers where the events of a user begin whose join is in flight."""
-
 
 class RoomEffects:
     """Routes the room effects of this group's handlers, and executes those that arrive for its rooms."""
@@ -173,13 +170,9 @@ class RoomEffects:
         if room is None:
             self._await_room(send)
             return
-        now = self._outcomes.now
         absent = [user for user in send.users if user not in room.users]
         if absent:
-            room.arriving = {user: entry for user, entry in room.arriving.items() if entry[1] > now}
-            for user in absent:
-                room.arriving.setdefault(user, (room.history.last, now + ARRIVAL_S))
-            self._rooms.write(room)
+            self._rooms.await_arrivals(room, absent)
         self._router.execute(send.event, self._router.quarantined)
 
     def _await_room(self, send: SendAfterJoins) -> None:

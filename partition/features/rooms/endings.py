@@ -6,18 +6,21 @@ its viewers is known to be offline.
 
 This is a bounded cache. The reason for the end is stored with the session (`sessions.room_resumes`), and a
 client whose ending is gone gets that reason after a gap.
+
+While a name has an ending, a new room of that name numbers its events above the old ones. A resume has only
+the name and a `seq`, which would otherwise fit both rooms.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from itertools import count
 from math import inf
 from typing import ClassVar
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.limits import BOT_ROLE, ENDING_EVENT_BYTES, ENDINGS_BYTES, OBJECT_BYTES
+from connserver.limits import BOT_ROLE, ENDING_EVENT_BYTES, ENDINGS_BYTES, OBJECT_BYTES, ROOM_HISTORY
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import Row, pack_record
 from partition.features.core import Core
@@ -116,12 +119,13 @@ class Endings:
         self._stored = _Index()
         self._unstored = _Index()
         self._serials = count()
+        self._count_by_room = Counter[str]()
         core.rooms.events_erased.connect(self._erase)
 
     def load(self) -> None:
         """Load the stored endings."""
         for oid, ending in sorted(self._core.objects.all(Ending), key=lambda item: item[1].at):
-            self._stored.add(oid, ending)
+            self._add(self._stored, oid, ending)
 
     def find(self, room: str, session: int, number: int) -> Ending | None:
         """Return the ending of the membership whose last join has this number."""
@@ -137,7 +141,7 @@ class Endings:
         clients = [viewer for viewer in viewers if BOT_ROLE not in viewer.roles]
         if not clients or core.dispatcher.level < FeatureLevel.DEPARTURES:
             return
-        since = min(viewer.since or 0 for viewer in clients)
+        since = max(room.history.base, min(viewer.since or 0 for viewer in clients))
         state = self._states.snapshot(room)
         former = {each.session: FormerViewer(each.number, each.roles, each.view) for each in clients}
         is_missed = any(viewer.binding == NOT_CONNECTED for viewer in clients)
@@ -161,11 +165,11 @@ class Endings:
         if is_missed and self._can_store(ending.size):
             oid = core.objects.allocate(partition_of(room.oid))
             core.objects.put(oid, ending)
-            self._stored.add(oid, ending)
+            self._add(self._stored, oid, ending)
             return
-        self._unstored.add(next(self._serials), ending)
+        self._add(self._unstored, next(self._serials), ending)
         while self._unstored.size > ENDINGS_BYTES:
-            self._unstored.remove(self._unstored.oldest())
+            self._drop(self._unstored, self._unstored.oldest())
 
     def _can_store(self, size: int) -> bool:
         core = self._core
@@ -202,7 +206,20 @@ class Endings:
                 if user.is_named_in(data) or (ending.secret and member_key.encode() in data):
                     self._drop(index, key)
 
+    def _add(self, index: _Index, key: int, ending: Ending) -> None:
+        index.add(key, ending)
+        self._count_by_room[ending.room] += 1
+        base_seqs = self._core.rooms.base_seqs
+        highest_seen = ending.last + 1  # a gap for a lost state uses one more number
+        base = highest_seen + 1 + ROOM_HISTORY  # a client counts back by the history that it asks for
+        base_seqs[ending.room] = max(base, base_seqs.get(ending.room, 0))
+
     def _drop(self, index: _Index, key: int) -> None:
+        room = index.by_id[key].room
+        self._count_by_room[room] -= 1
+        if not self._count_by_room[room]:
+            del self._count_by_room[room]
+            del self._core.rooms.base_seqs[room]
         index.remove(key)
         if index is self._stored:
             self._core.objects.delete(key, Ending.KIND)

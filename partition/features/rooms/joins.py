@@ -289,6 +289,8 @@ class Joins:
         if kind.kind is not None:
             self._outcomes.save_transients(room_object_id(join.room))
         is_new = join.user not in room.users
+        if is_new and join.has_siblings:
+            self._rooms.await_arrivals(room, [join.user])  # each tab must get what `on_join` sends
         was_online = room.is_online(join.user)
         former_profile = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)

@@ -57,6 +57,8 @@ from partition.messages.room_operations import SendAfterJoins
 REMOVED, CLOSED = "removed", "closed"
 """Values of `reason` in `room.left`."""
 
+_EVENTS: frozenset[type[Operation]] = frozenset({Send, SendAfterJoins, TellUser})
+
 
 class Members:
     """Handles disconnects and leaves, and starts and ends rooms."""
@@ -187,13 +189,9 @@ class Members:
 
     def deliver_events(self, name: str) -> bool:
         """Send a room's queued events now, and direct events with them. Returns False if some must wait."""
-
-        def is_event(operation: Operation) -> bool:
-            if isinstance(operation, Send | SendAfterJoins):
-                return operation.room == name
-            return isinstance(operation, TellUser)
-
-        return self._router.deliver_early(is_event)
+        return self._router.deliver_early(
+            _EVENTS, lambda event: isinstance(event, TellUser) or event.room == name
+        )
 
     def remove_user(self, room: Room, user: int) -> None:
         """Remove a user from a room, including its spectating sessions, and notify its clients."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from connserver.cluster.messages import OutputKind
+from connserver.limits import ROOM_HISTORY
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from connserver.protocol.watch_rooms import is_watch_room
@@ -35,6 +36,7 @@ class Replays:
             self._send(viewer.binding, {"msg": "room.anew", "room": room.name, "seq": first})
         if seen > newest or seen == SINCE_JOIN:
             seen = first
+        seen = max(seen, room.history.base)  # a client may expect more history than there ever was
         lost, events = room.history.since(seen)
         self._send_gap(viewer.binding, room.name, seen, seen + lost)
         self._send_packed(viewer.binding, events)
@@ -42,13 +44,42 @@ class Replays:
 
     def send_departures(self, resume: Resume, room: Room | None) -> Resume:
         """Replay the memberships whose ends the client has missed. Returns the resume as it stands then."""
-        for departure in _missed(resume, room):
+        for departure in self._missed(resume, room):
             size_before = self._turn.size
             self._send_departure(resume, departure)
             self._rates.add(resume.user, self._turn.size - size_before)
             if resume.seq is not None:
                 resume = replace(resume, seq=SINCE_JOIN, has_nothing=True)
         return resume
+
+    def _missed(self, resume: Resume, room: Room | None) -> list[Departure]:
+        """Return the departures from that of the membership in which the client still is.
+
+        A client names only a room and a `seq`. If the session has been in that room several times, it means
+        the newest membership that has that `seq`, but none after an end that it was never sent.
+        """
+        seen = resume.seq
+        if seen is None or seen == SINCE_JOIN:
+            return resume.departures
+        has_seq: list[bool] = []
+        for departure in resume.departures:
+            has_seq.append(self._may_have_seq(resume, departure, seen))
+            if departure.sent_to == NOT_CONNECTED:
+                break
+        else:
+            if resume.is_member and room is not None and resume.session in room.viewers:
+                since = room.viewers[resume.session].since or 0
+                has_seq.append(since <= seen <= room.history.last)
+            elif resume.is_member:
+                return []  # the newest membership has just ended too, and the session will ask again
+        matches = [position for position, is_match in enumerate(has_seq) if is_match]
+        return resume.departures[max(matches, default=len(has_seq) - 1) :]
+
+    def _may_have_seq(self, resume: Resume, departure: Departure, seq: int) -> bool:
+        if departure.last is not None:
+            return departure.since <= seq <= departure.last
+        ending = self._endings.find(resume.room, resume.session, departure.number)
+        return ending is None or ending.since - ROOM_HISTORY <= seq
 
     def _send_departure(self, resume: Resume, departure: Departure) -> None:
         ending = self._endings.find(resume.room, resume.session, departure.number)
@@ -61,6 +92,7 @@ class Replays:
         if resume.seq is not None:
             seen = departure.since if resume.seq == SINCE_JOIN else resume.seq
             if ending is not None:
+                seen = max(seen, ending.since)
                 before_first = ending.last - len(ending.events)
                 self._send_gap(resume.binding, resume.room, seen, before_first)
                 self._send_packed(resume.binding, ending.events[max(0, seen - before_first) :])
@@ -105,27 +137,3 @@ class Replays:
 
     def _send(self, binding: Binding, message: Message) -> None:
         self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
-
-
-def _missed(resume: Resume, room: Room | None) -> list[Departure]:
-    """Return the departures from that of the membership in which the client still is.
-
-    A client names only a room and a `seq`. If the session has been in that room several times, it means the
-    newest membership that has that `seq`, but none after an end that it was never sent.
-    """
-    seen = resume.seq
-    if seen is None or seen == SINCE_JOIN:
-        return resume.departures
-    has_seq: list[bool] = []
-    for departure in resume.departures:
-        has_seq.append(departure.last is None or departure.since <= seen <= departure.last)
-        if departure.sent_to == NOT_CONNECTED:
-            break
-    else:
-        if resume.is_member and room is not None and resume.session in room.viewers:
-            since = room.viewers[resume.session].since or 0
-            has_seq.append(since <= seen <= room.history.last)
-        elif resume.is_member:
-            return []  # the newest membership has just ended too, and the session will ask again
-    matches = [position for position, is_match in enumerate(has_seq) if is_match]
-    return resume.departures[max(matches, default=len(has_seq) - 1) :]

@@ -132,7 +132,7 @@ class Room(Struct):
     expected: list[tuple[int, float]] = field(default_factory=list)
     """Seats reserved for members' parties: (user, expiry time)."""
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
-    """Users whom a plugin has added before it sent an event: (the `seq` before that event, expiry time)."""
+    """Users whom a plugin is adding: (the `seq` after which their events begin, expiry time)."""
     viewers: dict[int, Viewer] = field(default_factory=dict)
     """By session."""
     users: dict[int, dict[int, Viewer]] = field(default_factory=dict)

@@ -47,6 +47,8 @@ from partition.objects.erased_user import ErasedUser
 HISTORY = "cs.room.event"
 LONG_AGO = 1.0
 """When a room whose members are damaged counts as having become empty."""
+ARRIVAL_S = 30.0
+"""How long a room remembers where the events of a user begin whose join is in flight."""
 ERASED_PAGE = 1_024
 """The number of events that an erasure scans at once: a few milliseconds of work."""
 
@@ -88,6 +90,8 @@ class RoomRegistry:
         """Kind → the objects of its rooms with members."""
         self._changed_views: dict[tuple[int, int], Room] = {}
         """(room, session) of views that have changed and are not stored yet."""
+        self.base_seqs: dict[str, int] = {}
+        """By name, the `seq` after which a recreated room continues; kept by `endings`."""
         self.changed_values: dict[str, Room] = {}
         """Rooms with volatile values to publish."""
         self.moved_views: dict[str, Room] = {}
@@ -157,7 +161,7 @@ class RoomRegistry:
 
     def _restore(self, oid: int, record: StoredRoom) -> Room:
         fields = {name: getattr(record, name) for name in COMMON_FIELDS}
-        history = self._history(oid, record.block, is_new=False)
+        history = self._history(oid, record.block, record.base_seq, is_new=False)
         return Room(oid, history=history, loaded=not record.watched, **fields)
 
     def _wake(self, name: str) -> Room:
@@ -267,7 +271,7 @@ class RoomRegistry:
         """Create a room, which has no members yet."""
         oid = room_id(name)
         first = self._objects.allocate(partition_of(oid), ROOM_HISTORY, ROOM_HISTORY)
-        history = self._history(oid, first, is_new=True)
+        history = self._history(oid, first, self.base_seqs.get(name, 0), is_new=True)
         room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
         room.watched = watched_id(name)
         room.privacy = int(initial_privacy(name))
@@ -319,9 +323,11 @@ class RoomRegistry:
         room.history.delete()
         self._objects.delete(room.oid, StoredRoom.KIND)
 
-    def _history(self, room: int, first: int, *, is_new: bool) -> EventLog:
+    def _history(self, room: int, first: int, base: int, *, is_new: bool) -> EventLog:
         extra = {"room": room}
-        return EventLog(self._objects, HISTORY, first, ROOM_HISTORY, number="seq", extra=extra, is_new=is_new)
+        return EventLog(
+            self._objects, HISTORY, first, ROOM_HISTORY, number="seq", extra=extra, is_new=is_new, base=base
+        )
 
     def erase_events(self, user: ErasedUser, first: int) -> int | None:
         """Replace the stored events that a user sent, or that name the user, with empty ones.
@@ -346,6 +352,14 @@ class RoomRegistry:
         return None
 
     # --- viewers ---
+
+    def await_arrivals(self, room: Room, users: list[int]) -> None:
+        """Let the events of these users begin now, although a plugin's joins for them are still in flight."""
+        now = self._objects.turn.now
+        room.arriving = {user: (seq, until) for user, (seq, until) in room.arriving.items() if until > now}
+        for user in users:
+            room.arriving.setdefault(user, (room.history.last, now + ARRIVAL_S))
+        self.write(room)
 
     def add(self, room: Room, viewer: Viewer) -> Viewer:
         """Add or replace a viewer. `viewer.oid` is 0 for a new one."""

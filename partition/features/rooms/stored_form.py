@@ -12,7 +12,7 @@ from partition.kernel.system_objects import Fields, StoredRecord
 
 
 class StoredRoom(StoredRecord):
-    """A room; the fields are those of `Room`. `block`: the first id of its history."""
+    """A room; the fields are those of `Room`. `block` and `base_seq`: its history's `first` and `base`."""
 
     KIND: ClassVar[str] = "cs.room"
 
@@ -37,6 +37,7 @@ class StoredRoom(StoredRecord):
     guests: list[int] = field(default_factory=list)
     watched: int = 0
     is_listed: bool = True
+    base_seq: int = 0
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
 
 
@@ -45,13 +46,14 @@ def is_dormant(room: Room | StoredRoom) -> bool:
     return bool(room.empty_since) and not (room.left or room.closing or room.expected or room.transactions)
 
 
-COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")
+COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name not in ("block", "base_seq"))
 """The fields that `Room` and `StoredRoom` share."""
 
 
 def stored_room(room: Room) -> StoredRoom:
     """The stored form of a room."""
-    return StoredRoom(block=room.history.first, **{name: getattr(room, name) for name in COMMON_FIELDS})
+    common = {name: getattr(room, name) for name in COMMON_FIELDS}
+    return StoredRoom(block=room.history.first, base_seq=room.history.base, **common)
 
 
 class StoredViewer(StoredRecord):

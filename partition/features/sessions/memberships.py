@@ -118,6 +118,7 @@ class Memberships:
             create=request is None or is_search or kind.declared.create,
             party=party or [],
             continuation=continuation,
+            has_siblings=request is None and len(self._sessions.of_user(session.user)) > 1,
         )
         self._outcomes.replies.mark_pending(request)
         if not is_search:

@@ -186,7 +186,7 @@ class RoomResumes:
         if fields["status"] != 0:
             replies.send(request.source, reply)
             return
-        if fields.get("again"):
+        if fields.get("again") or _may_seem_second(session, room, fields.get("seq")):
             self.answer_second_join(reply, room, request)
             return
         has_ended = room not in session.rooms
@@ -269,6 +269,17 @@ def _positions_of(session: Session) -> RoomPositions:
     if session.positions is None:
         session.positions = RoomPositions()
     return session.positions
+
+
+def _may_seem_second(session: Session, room: str, joined_at: Value) -> bool:
+    """Whether a client may have missed an end before its join, and so take that for a member's second one."""
+    seen = _positions_of(session).seen.get(room)
+    if seen is None or not isinstance(joined_at, int):
+        return False
+    earlier = [departure for departure in session.departures if departure.room == room]
+    if room not in session.rooms:
+        del earlier[-1:]
+    return any(departure.last is None or seen <= departure.last <= joined_at for departure in earlier)
 
 
 def _has_departed(session: Session, room: str) -> bool:

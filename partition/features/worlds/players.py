@@ -231,7 +231,7 @@ class Players:
         other = self._controllers.of(world, session.user)
         if other is None or other.session == session.oid:
             return False
-        # A restore brings back sessions that look connected, although their gateways are gone.
+        # After a restart, sessions look connected, although their gateways are gone.
         gateway, _ = other.binding
         is_own_gateway = session.binding is not None and session.binding[0] == gateway
         return is_own_gateway or gateway in self.gateways

@@ -99,7 +99,9 @@ def _check_place(place: str, player: Player, truth: Truth, history: int) -> Iter
         if view.entries != entries:
             yield Fault("listeners disagree with the state", view)
     if place in ROOMS:
-        memberships = truth.memberships(place)
+        memberships = [
+            replace(each, base_seq=player.base_seqs.get(each.room, 0)) for each in truth.memberships(place)
+        ]
         if player.expiries:
             views = [_with_unseen_expiry(view, memberships) for view in views]
         faults = list(_check_rooms(views, memberships, history))
@@ -162,26 +164,42 @@ def _last_number(event: str | Gap) -> int:
     return event.last if isinstance(event, Gap) else int(event.partition(":")[2])
 
 
+def _numbered_events(view: View, membership: Membership) -> list[str | Gap]:
+    """Return the view's events, with gaps in the game's numbers instead of `seq`."""
+    base = membership.base_seq
+    return [
+        Gap(event.first - base, event.last - base, event.cause) if isinstance(event, Gap) else event
+        for event in view.events
+    ]
+
+
 def _is_spliced(view: View, memberships: list[Membership], history: int, resumed_at: set[int]) -> bool:
     """Whether a resume has named a `seq` that fits two memberships, and the view has followed the later."""
 
     def fits(membership: Membership, seq: int) -> bool:
-        return membership.first - 1 - (history if membership.ticket else 0) <= seq <= membership.last
+        first = membership.first - (history if membership.ticket else 0)
+        return first - 1 <= seq - membership.base_seq <= membership.last
 
     for seq in resumed_at:
-        received = sum(_last_number(event) <= seq for event in view.events)
-        before = replace(view, events=view.events[:received], is_given_up=True)
         for earlier, later in combinations([each for each in memberships if fits(each, seq)], 2):
-            is_same_name = view.place == "table" or earlier.room == later.room
-            if not is_same_name or earlier.reason not in ("removed", "closed"):
+            # A recreated room continues above the old one's `seq`, unless a failover has lost that.
+            has_restarted = view.place == "table" and view.met_failure
+            if not (earlier.room == later.room or has_restarted) or earlier.reason not in (
+                "removed",
+                "closed",
+            ):
                 continue
+            events = _numbered_events(view, earlier)
+            received = sum(_last_number(event) <= seq - earlier.base_seq for event in events)
+            before = replace(view, events=view.events[:received], is_given_up=True)
             if not any(_compare(view, earlier, history)) or any(_compare(before, earlier, history)):
                 continue
             has_begun_it = earlier.ticket in [join.tag for join in view.joins]
             if not has_begun_it and not any(_compare(view, later, history)):
                 continue
-            after = replace(view, events=[f"{later.room}:{seq}"] * bool(seq) + view.events[received:])
-            if not any(_compare(after, replace(later, first=max(1, seq)), 0)):
+            number = seq - later.base_seq
+            after = replace(view, events=[f"{later.room}:{number}"] * bool(number) + view.events[received:])
+            if not any(_compare(after, replace(later, first=max(1, number)), 0)):
                 return True
     return False
 
@@ -189,14 +207,18 @@ def _is_spliced(view: View, memberships: list[Membership], history: int, resumed
 def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
     """Yield the rules that are broken if the view is meant to show this membership."""
     numbers: list[int] = []
+    events = _numbered_events(view, membership)
     # A failover can lose a membership's end. The gap then has one more number, which stands for the state.
-    final = view.events[-1] if view.events else None
+    final = events[-1] if events else None
     is_end_lost = view.met_failure and isinstance(final, Gap) and final.last == membership.last + 1
-    for event in view.events:
+    for event in events:
         if isinstance(event, Gap):
             numbers += range(event.first, event.last + 1)
             if view.met_expiry and not membership.ticket and event.last < membership.first:
                 continue  # the game has added the new session, ahead of its own join with history
+            if view.met_expiry and event.last == 0:
+                numbers.clear()  # it separates an ended room from another of the same name
+                continue
             if event.cause != "gone" and not (event.cause == "skipped" and view.met_expiry):
                 yield f"a gap has the cause {event.cause}"
             if event.last > membership.last - ROOM_HISTORY and not (is_end_lost and event is final):
@@ -259,7 +281,8 @@ def _check_plain_room(player: Player, truth: Truth, history: int) -> Iterator[Fa
             yield Fault("the last events are missing", (view, sent))
         if view.reason not in ("", "removed"):
             yield Fault(f"the view is {view.reason}", view)
-        if view.reason and not any(tag.startswith(FAREWELL) for tag in sent[start:end]):
+        # A join can fall between a farewell and its removal, and is then owed no event.
+        if view.reason and events and not any(tag.startswith(FAREWELL) for tag in sent[start:end]):
             yield Fault("the farewell is missing", (view, sent))
 
 

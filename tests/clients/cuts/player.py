@@ -84,6 +84,8 @@ class Player:
         self.expiries = 0
         self.resumed_at: defaultdict[str, set[int]] = defaultdict(set)
         """By the kind of room, each `seq` that the library has sent in a resume."""
+        self.base_seqs: dict[str, int] = {}
+        """By a room's identity, the `seq` before its first event."""
         self.ended = asyncio.Event()
         self.late_reports: list[str] = []
         """Those about a command or view that had already ended."""
@@ -125,6 +127,7 @@ class Player:
 
     async def look(self) -> None:
         await self.start("look").ended.wait()
+        self._note_base_seqs()
 
     def close(self) -> None:
         self.start("close")
@@ -142,6 +145,12 @@ class Player:
                 by_tag[request["ticket"]].request_ids.add(request["id"])
             for listed in request.get("rooms", ()):
                 self.resumed_at[listed["room"].partition(":")[0]].add(int(listed["seq"]))
+
+    def _note_base_seqs(self) -> None:
+        for event in self._trace.room_events():
+            identity, separator, number = event.get("tag", "").partition(":")
+            if separator:
+                self.base_seqs[identity] = event["seq"] - int(number)
 
     def _unfinished(self) -> list[Command | View]:
         leaving = {command.place for command in self.pending if command.verb == "leave"}

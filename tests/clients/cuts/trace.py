@@ -28,8 +28,18 @@ class Trace:
 
     def requests(self) -> list[dict[str, Any]]:
         """Return the requests that have reached a gateway."""
-        upstream = [entry for entry in self._entries if entry[1].endswith("->")]
-        return [json.loads(message) for _, _, message in self._messages(upstream) if message.startswith("{")]
+        return self._parse("->")
+
+    def room_events(self) -> list[dict[str, Any]]:
+        """Return the room events that have reached the client."""
+        return [message for message in self._parse("<-") if message.get("msg") == "room.message"]
+
+    def _parse(self, direction: str) -> list[dict[str, Any]]:
+        stream = [
+            entry for entry in self._entries if entry[1].endswith(direction) and isinstance(entry[2], bytes)
+        ]
+        texts = [message for _, _, message in self._messages(stream)]
+        return [json.loads(text) for text in texts if text.startswith('{"')]
 
     def _messages(self, entries: list[tuple[float, str, str | bytes]]) -> Iterator[tuple[float, str, str]]:
         streams: defaultdict[str, bytearray] = defaultdict(bytearray)

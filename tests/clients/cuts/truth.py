@@ -20,6 +20,8 @@ class Membership:
     state: dict[str, Any]
     reason: str
     """`removed` or `closed`; `left` after a leave or an expiry; "" while it lasts."""
+    base_seq: int = 0
+    """An event's `seq` minus its number."""
 
 
 @dataclass

@@ -69,6 +69,7 @@ class WholeCheckers(Checkers):
         self.folded = {int(group): CommittedState() for group in world.placements}
         self._once: dict[tuple[Any, ...], tuple[int, Any]] = {}
         self._histories: dict[int, int] = {}
+        self._base_seqs: dict[int, int] = {}
 
     def add_group(self, group: GroupId) -> None:
         """Follow the log of a group that a split will create."""
@@ -106,6 +107,10 @@ class WholeCheckers(Checkers):
 
     def _fold(self, group: int, folded: CommittedState, entry: Entry) -> None:
         for image in entry.images:
+            if image.kind == "cs.room" and image.data is not None:
+                room = msgpack.unpackb(image.data, strict_map_key=False)
+                self._base_seqs[image.oid] = room.get("base_seq", 0)
+        for image in entry.images:
             before = folded.state.get(image.oid)
             apply(folded.state, [image])
             if image.data is not None:
@@ -136,7 +141,8 @@ class WholeCheckers(Checkers):
             case "cs.room.event" if not unpack(fields["body"]).get("erased"):
                 self._follow_history(fields["room"], image.oid // ROOM_HISTORY)
                 self._only(("room", fields["room"], fields["seq"]), folded.op, fields["body"])
-                if fields["seq"] > 1 and ("room", fields["room"], fields["seq"] - 1) not in self._once:
+                is_first = fields["seq"] == self._base_seqs.get(fields["room"], 0) + 1
+                if not is_first and ("room", fields["room"], fields["seq"] - 1) not in self._once:
                     self.violation(f"g{group} op {folded.op}: a room's seq {fields['seq']} leaves one out")
             case "cs.room.event":  # it can be erased in the entry that first stores it
                 self._follow_history(fields["room"], image.oid // ROOM_HISTORY)

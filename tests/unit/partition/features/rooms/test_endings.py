@@ -161,6 +161,54 @@ def test_a_player_who_is_added_again_while_offline_sees_each_membership():
     assert [text for text in scene.bob.story if text != "+bob"] == ["a", "closed", "b", "closed", "c"]
 
 
+@pytest.mark.parametrize("name", ["table:1", "plain"])
+def test_a_recreated_room_is_not_taken_for_the_former_one(name):
+    scene = Scene(name=name)
+    scene.bob.join(name)
+    scene.bob.is_deaf = True
+    for script in ("send a, close", "join bob, send b, send c, send d"):
+        scene.ann.call("game.direct", name=name, script=script)
+    scene.bob.resume()
+    scene.fail_over()
+    scene.ann.call("game.direct", name=name, script="send e")
+    assert [text for text in scene.bob.story if text != "+bob"] == ["a", "closed", "b", "c", "d", "e"]
+
+
+@pytest.mark.parametrize(("script", "expected"), [("send b", ["b"]), ("send b, close", ["b", "closed"])])
+def test_history_that_a_recreated_room_never_had_is_no_gap(script, expected):
+    scene = Scene(name="plain")
+    bob = scene.bob
+    bob.join("plain")
+    scene.ann.call("game.direct", name="plain", script="send a, close")
+    room = bob.join("plain", history=200)
+    bob.is_deaf = True
+    scene.ann.call("game.direct", name="plain", script=script)
+    bob.resume()
+    assert bob.seen[room] == expected
+
+
+def test_a_join_after_an_unseen_removal_does_not_hang():
+    scene = Scene()
+    bob = scene.bob
+    bob.join(scene.name)
+    bob.is_deaf = True
+    scene.finish("leave bob")
+    ticket = bob.start("room.join", room=scene.name)
+    scene.mesh.drain()
+    scene.finish("close")
+    bob.resume()
+    assert bob.story[-1] == "closed"
+    assert ticket in bob.answers
+
+
+@pytest.mark.parametrize("name", ["table:1", "table:2", "table:3", "table"])
+def test_each_tab_gets_the_first_event_when_a_plugin_adds_their_user(name):
+    scene = Scene(name=name)
+    other_tab = Screen(scene.mesh, "bob")
+    scene.ann.call("game.direct", name=name, script="join bob")
+    assert scene.bob.story == other_tab.story == ["+bob"]
+
+
 def test_rooms_beyond_the_list_of_a_resume_repeat_nothing_and_end():
     scene = Scene()
     bob = scene.bob
