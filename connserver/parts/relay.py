@@ -96,6 +96,7 @@ class Relay(Part):
         retired: list[int] = []
         max_clients: int = MAX_PLAYERS
         barred: dict[str, float] = {}  # the ID of a user or of its peer → until when
+        awaited: list[str] = []  # the IDs of the users whose seat timers run
 
         # --- membership ---
 
@@ -112,12 +113,21 @@ class Relay(Part):
                 self._await_connect(ctx, member)
 
         def _await_connect(self, ctx: Context, member: Member) -> None:
-            if ctx.level >= FeatureLevel.DEPARTURES:  # 0.8.0 does not have the callback
+            if ctx.level < FeatureLevel.DEPARTURES:  # 0.8.0 does not have the callback
+                return
+            if str(member.user) not in self.awaited:  # leaving and joining again gains no time
+                self.awaited.append(str(member.user))
                 _seat_timer(ctx, member).set(self.miss_connect, after_s=CONNECT_S, user=member.user)
 
         def miss_connect(self, ctx: Context, user: Ref[Object]) -> None:
-            self._bar(ctx, [str(user)])
-            ctx.room().leave(user)
+            self._stop_awaiting(user)
+            if ctx.room().member(user):
+                self._bar(ctx, [str(user)])
+                ctx.room().leave(user)
+
+        def _stop_awaiting(self, user: Ref[Object]) -> None:
+            if str(user) in self.awaited:
+                self.awaited.remove(str(user))
 
         @method("relay.connect", rate_hz=2)
         def connect(
@@ -167,6 +177,7 @@ class Relay(Part):
             self.peers[str(peer)] = member.key
             self.sessions[str(peer)] = str(ctx.session)
             _seat_timer(ctx, member).cancel()
+            self._stop_awaiting(member.user)
             self._update_listing(ctx)
             return _connected(ctx, peer)
 
@@ -202,7 +213,6 @@ class Relay(Part):
                 del self.barred[key]
 
         def on_leave(self, ctx: Context, member: Member) -> None:
-            _seat_timer(ctx, member).cancel()
             if self.peers.get(str(HOST)) == member.key:
                 ctx.room().close()
             else:

@@ -205,6 +205,16 @@ def test_a_member_who_never_connects_loses_its_seat(match: Match) -> None:
     assert match.host.shared(match.room)["peers"] == {"1": "host", "2": "ann", "3": "bob"}
 
 
+def test_leaving_and_joining_again_gains_no_time(match: Match) -> None:
+    idle = match.world.login("idle")
+    idle.join(match.room)
+    match.world.advance(CONNECT_S - 5)
+    idle.call("room.leave", room=match.room)
+    idle.join(match.room)
+    match.world.advance(6)
+    assert match.is_found()
+
+
 def test_a_member_who_came_before_the_host_loses_its_seat_too() -> None:
     world = TestWorld([new_plugin(players=2)])
     room = world.login("idle").join("relay")
