@@ -2732,7 +2732,9 @@ export class Client extends Shares {
       if (this.#isLeaving(name) || !room && this.rooms.size >= ROOMS) return;
       room = this.#room(name);
       pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
-      if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {
+      // A world can remove the player between the join's reply and its first frame.
+      const isEarly = call => call.room === name && !(call.reply && msg === "room.left");
+      if (msg !== "room.shared" && pendingJoins.some(isEarly)) {
         if (room.earlyEvents.push(message) > 1024) room.earlyEvents.shift();
         return;
       }

@@ -320,7 +320,9 @@ class Session:
                 return
             room = self.room(name)
             joins = [call for call in self.calls if call.joins and call.id and call.covers(name)]
-            if message["msg"] != "room.shared" and any(call.room == name for call in joins):
+            # A world can remove the player between the join's reply and its first frame.
+            is_end = message["msg"] == "room.left" and any(call.reply is not None for call in joins)
+            if message["msg"] != "room.shared" and not is_end and any(call.room == name for call in joins):
                 room._early_events.append(message)
                 return
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))

@@ -275,7 +275,9 @@ namespace ConnServer
             var room = Room(name);
             var joins = Calls.All.FindAll(
                 call => call.IsJoin && (call.Id > 0 || call.Target != null) && call.Covers(name));
-            if (message.GetText("msg") != "room.shared" && joins.Exists(call => call.Room == name))
+            // A world can remove the player between the join's reply and its first frame.
+            bool isEnd = message.GetText("msg") == "room.left" && joins.Exists(call => call.Reply != null);
+            if (!isEnd && message.GetText("msg") != "room.shared" && joins.Exists(call => call.Room == name))
             {
                 room.Hold(message);
                 return;

@@ -252,8 +252,11 @@ func room_event(message: Dictionary) -> void:
 				call.is_join() and (call.id or call.target) and call.covers(name)
 			)
 		)
+		# A world can remove the player between the join's reply and its first frame.
+		var is_answered := joins.any(func(call: Calls.Call) -> bool: return not call.reply.is_empty())
 		if (
 			message.msg != "room.shared"
+			and not (message.msg == "room.left" and is_answered)
 			and joins.any(func(call: Calls.Call) -> bool: return call.room == name)
 		):
 			return target._hold(message)
