@@ -128,6 +128,16 @@ class Screen(Player):
         self.begin_resume()
         self.mesh.drain()
 
+    def log_in_again(self):
+        entered = self.mesh.enter(self.user)
+        self.connection = entered.connection
+        self.token = entered.token
+        self.mesh.players[self.connection] = self
+        self.connected = True
+        self.session.expired("")
+        self._flush()
+        self.mesh.drain()
+
     @property
     def story(self):
         """The events of all memberships: texts, "gap", and the reason for each end."""

@@ -338,10 +338,17 @@ class Joins:
         # The state is sent once per connection (and again when a spectator becomes a member). The history is
         # sent once per membership.
         has_state = former is not None and former.binding == join.binding and former.watches == viewer.watches
+        rewound_seq = self._rewound_seq(room, join) if former is None else None
         self._shared.send_initial_state(
-            room, viewer, has_state=has_state, is_first=former is None, reply=reply
+            room, viewer, has_state=has_state, is_first=former is None, reply=reply, rewound_seq=rewound_seq
         )
         self._answer(join, body, inside=True)
+
+    def _rewound_seq(self, room: Room, join: Join) -> int | None:
+        rewinds = self._rooms.rewinds
+        if rewinds.mark(room, self._outcomes.now):
+            self._rooms.write(room)
+        return rewinds.seq_for(room, join, self._outcomes.now)
 
     def _viewer(
         self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool

@@ -45,6 +45,8 @@ class Replays:
     def send_departures(self, resume: Resume, room: Room | None) -> Resume:
         """Replay the memberships whose ends the client has missed. Returns the resume as it stands then."""
         for departure in self._missed(resume, room):
+            if resume.seq is not None and 0 <= resume.seq < departure.since:  # it is from an earlier one
+                resume = replace(resume, seq=SINCE_JOIN, has_nothing=True)
             size_before = self._turn.size
             self._send_departure(resume, departure)
             self._rates.add(resume.user, self._turn.size - size_before)
@@ -63,22 +65,24 @@ class Replays:
             return resume.departures
         has_seq: list[bool] = []
         for departure in resume.departures:
-            has_seq.append(self._may_have_seq(resume, departure, seen))
+            if departure.last is None:
+                has_seq.append(self._may_have_seq(resume, departure.number, seen))
+            else:
+                has_seq.append(departure.since <= seen <= departure.last)
             if departure.sent_to == NOT_CONNECTED:
                 break
         else:
             if resume.is_member and room is not None and resume.session in room.viewers:
                 since = room.viewers[resume.session].since or 0
                 has_seq.append(since <= seen <= room.history.last)
-            elif resume.is_member:
-                return []  # the newest membership has just ended too, and the session will ask again
+            elif resume.is_member:  # the newest membership has just ended too, and the session will ask again
+                has_seq.append(self._may_have_seq(resume, resume.number, seen))
         matches = [position for position, is_match in enumerate(has_seq) if is_match]
         return resume.departures[max(matches, default=len(has_seq) - 1) :]
 
-    def _may_have_seq(self, resume: Resume, departure: Departure, seq: int) -> bool:
-        if departure.last is not None:
-            return departure.since <= seq <= departure.last
-        ending = self._endings.find(resume.room, resume.session, departure.number)
+    def _may_have_seq(self, resume: Resume, number: int, seq: int) -> bool:
+        """Whether a `seq` fits a membership whose end has yet to reach its session."""
+        ending = self._endings.find(resume.room, resume.session, number)
         return ending is None or ending.since - ROOM_HISTORY <= seq
 
     def _send_departure(self, resume: Resume, departure: Departure) -> None:

@@ -133,6 +133,11 @@ class Room(Struct):
     """Seats reserved for members' parties: (user, expiry time)."""
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
     """Users whom a plugin is adding: (the `seq` after which their events begin, expiry time)."""
+    rewound_at: float = 0.0
+    rewound_seq: int = 0
+    """The last `seq` from before the step back in time at `rewound_at`; see `rewinds`."""
+    rewound_users: set[int] | None = None
+    """The users who have joined since. This is not stored."""
     viewers: dict[int, Viewer] = field(default_factory=dict)
     """By session."""
     users: dict[int, dict[int, Viewer]] = field(default_factory=dict)

@@ -25,6 +25,7 @@ from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
 from connserver.protocol.private_rooms import initial_privacy
 from connserver.protocol.watch_rooms import room_id, watched_id
+from partition.features.rooms.rewinds import Rewinds
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.stored_form import (
     COMMON_FIELDS,
@@ -90,6 +91,7 @@ class RoomRegistry:
         """Kind → the objects of its rooms with members."""
         self._changed_views: dict[tuple[int, int], Room] = {}
         """(room, session) of views that have changed and are not stored yet."""
+        self.rewinds = Rewinds()
         self.base_seqs: dict[str, int] = {}
         """By name, the `seq` after which a recreated room continues; kept by `endings`."""
         self.changed_values: dict[str, Room] = {}

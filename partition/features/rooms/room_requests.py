@@ -68,6 +68,8 @@ class RoomRequests:
         # A newcomer must get its initial state first, and then this event as a live one.
         self._turn.send_postponed()
         self._rooms.touch(room)
+        if self._rooms.rewinds.mark(room, self._turn.now):
+            self._rooms.write(room)
         seq = room.history.last + 1
         sender = room.shown(send.sender)
         body = pack({"msg": "room.message", "room": room.name, "seq": seq, "from": sender, **send.fields})

@@ -38,6 +38,8 @@ class StoredRoom(StoredRecord):
     watched: int = 0
     is_listed: bool = True
     base_seq: int = 0
+    rewound_at: float = 0.0
+    rewound_seq: int = 0
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
 
 

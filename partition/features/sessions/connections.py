@@ -113,6 +113,9 @@ class Connections:
             self._turn.message(gateway, connection, OutputKind.CONFIRM, {}, sequence)
             return
         self._unconfirmed.discard(binding)
+        if self._sessions.kicks.includes(oid, digest, self._turn.now):
+            close(self._turn, gateway, connection, CloseCode.KICKED, "kicked")
+            return
         error = self._admit_resume(oid, digest, body)
         resumed = None
         if error is None:

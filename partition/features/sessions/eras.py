@@ -45,6 +45,8 @@ class StoredEra(StoredRecord):
     """Whether that is unfinished. It can take several log entries."""
     is_restored: bool = False
     """Whether all groups were loaded from one moment, and this one has not run since."""
+    revoked_at: float = 0.0
+    """When the sessions were last revoked, or 0."""
 
     @property
     def latest(self) -> int:
@@ -79,8 +81,9 @@ class Eras:
             return
         if stored.group != core.number:  # a split has copied the record
             first_era = NO_ERA if era == NO_ERA else SPLIT_ERA
-            stored = StoredEra(core.number, first_era, announced=stored.latest)
+            stored = StoredEra(core.number, first_era, announced=stored.latest, revoked_at=stored.revoked_at)
         self._stored = stored
+        core.rooms.rewinds.at = stored.revoked_at
         if stored.is_restored:
             self._revoke_sessions()
             self._store(StoredEra(core.number, era))
@@ -94,11 +97,13 @@ class Eras:
             self._follow_other_group()
 
     def _store(self, record: StoredEra) -> None:
+        record = replace(record, revoked_at=self._core.rooms.rewinds.at)
         if record != self._stored:
             self._stored = record
             self._core.objects.put(self._oid, record)
 
     def _revoke_sessions(self) -> None:
+        self._core.rooms.rewinds.at = self._core.turn.now
         sessions = self._core.sessions
         for session in sessions.all():
             if not session.bot:

@@ -306,6 +306,7 @@ class Memberships:
                 Leave(room=room, session=session.oid, number=number, removed=removed, question=request),
             )
         elif request is not None:
+            session.left_world = room
             self._outcomes.replies.reply(request, {}, durable=True)
         else:
             self._sessions.send(session, {"msg": "room.left", "room": room, "reason": REMOVED})

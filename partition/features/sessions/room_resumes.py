@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
-from connserver.limits import DEPARTURES_PER_SESSION
+from connserver.limits import DEPARTURES_PER_SESSION, ROOM_HISTORY
 from connserver.protocol.model import Message, Value, unpack
 from connserver.protocol.records import replace
 from connserver.protocol.watch_rooms import is_watch_room, room_id
@@ -65,7 +65,7 @@ class RoomResumes:
         # A room that a search has found can reach the client before it reaches the session.
         searched = {search.kind for search in session.searches.values()}
         for room in sorted(positions.seen.keys() - session.rooms.keys() - ended):
-            if room.partition(":")[0] not in searched:
+            if room.partition(":")[0] not in searched and room != session.left_world:
                 self._send_left(session, room, self._left_reason(session, room))
         for room in sorted(ended - session.rooms.keys()):
             self.catch_up(session, room)
@@ -272,14 +272,16 @@ def _positions_of(session: Session) -> RoomPositions:
 
 
 def _may_seem_second(session: Session, room: str, joined_at: Value) -> bool:
-    """Whether a client may have missed an end before its join, and so take that for a member's second one."""
+    """Whether the resume may have merged a join's membership with an earlier one, whose end was missed."""
     seen = _positions_of(session).seen.get(room)
-    if seen is None or not isinstance(joined_at, int):
+    if seen is None or not isinstance(joined_at, int) or seen < joined_at - ROOM_HISTORY:
         return False
     earlier = [departure for departure in session.departures if departure.room == room]
-    if room not in session.rooms:
-        del earlier[-1:]
-    return any(departure.last is None or seen <= departure.last <= joined_at for departure in earlier)
+    if earlier and room not in session.rooms:
+        own = earlier.pop()
+        if seen < own.since:
+            return False
+    return any(each.last is None or seen <= each.last <= joined_at for each in earlier)
 
 
 def _has_departed(session: Session, room: str) -> bool:

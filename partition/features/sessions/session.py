@@ -140,6 +140,10 @@ class Session(Struct):
     """The memberships that rooms have recently ended, oldest first."""
     positions: RoomPositions | None = None
     """What its client has reported since its latest resume. This is not stored."""
+    spared_until: float = 0.0
+    """Until when another session's logout does not end it, because it may be a live tab; not stored."""
+    left_world: str = ""
+    """The world that its client has left last, and may still list because of a late frame; not stored."""
 
     @property
     def token(self) -> str:

@@ -16,6 +16,7 @@ from connserver.limits import DEPARTURES_PER_SESSION
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
 from partition.features.rooms.room import NOT_CONNECTED
+from partition.features.sessions.recent_kicks import RecentKicks
 from partition.features.sessions.reply_cache import BLOCK, ReplyCache, direct_events
 from partition.features.sessions.session import NO_ROLES, PendingSearch, Session, StoredSession
 from partition.features.sync.grid import View
@@ -30,6 +31,8 @@ MAX_RESUME_TOKENS = 16
 a client retries its resume at one gateway after another while the group has no primary.
 """
 
+OTHER_TAB_S = 15.0
+"""How long a tab may be offline and still survive the logout of another one."""
 RESUME_RETRY_S = 15.0
 """The time in which a client library repeats a resume that it has given up."""
 
@@ -45,6 +48,7 @@ class SessionRegistry:
         self.turn = objects.turn
         self._objects = objects
         self._window_s = window_s
+        self.kicks = RecentKicks(self._window_s)
         self.longest_absence_s = window_s + UNNOTICED_LOSS_S
         """How long a client can be unreachable and still resume."""
         self._max_age_s = max_age_s
@@ -361,10 +365,20 @@ class SessionRegistry:
     def disconnect(self, session: Session) -> None:
         """Unbind a session from its closed connection, and start its resume window."""
         self._unbind(session)
+        # A reloaded page disconnects before its successor logs in.
+        is_other_tab = any(other.binding is not None for other in self.of_user(session.user))
+        session.spared_until = self.turn.now + OTHER_TAB_S if is_other_tab else 0.0
         session.expires = self.turn.now + self._window_s
         self._disconnected.pop(session.oid, None)  # they are ordered by their expiry
         self._disconnected[session.oid] = session
         self._write(session)
+
+    def expire_by(self, session: Session, time: float) -> None:
+        """Shorten the resume window of a disconnected session."""
+        if time < session.expires:
+            session.expires = time
+            self._disconnected = dict(sorted(self._disconnected.items(), key=lambda item: item[1].expires))
+            self._write(session)
 
     def revoke(self, session: Session) -> None:
         """Disconnect a session for good. It holds its seats until its resume window has passed."""

@@ -90,6 +90,9 @@ class SessionTerminator:
         turn.output(gateway, [connection], OutputKind.REPLY, request.pack_reply({}), sequence)
         close(turn, gateway, connection, CloseCode.NORMAL, "logged out")
         for ending in [*self._sessions.abandoned_by(session.user), session]:
+            if ending is not session and turn.now < ending.spared_until:
+                self._sessions.expire_by(ending, ending.spared_until)
+                continue
             self._presence.run_hook("on_leave", ending)
             self.end(ending)
 
@@ -101,6 +104,7 @@ class SessionTerminator:
             if session.binding is not None:
                 close(self._sessions.turn, *session.binding, CloseCode.KICKED, "kicked")
             if not session.bot:
+                self._sessions.kicks.add(session, self._sessions.turn.now)
                 self._presence.run_hook("on_leave", session)
             self.end(session, deletes_guest=deletes_guest)
         return len(sessions)

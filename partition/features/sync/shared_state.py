@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import OutputKind
 from connserver.plugin.rooms import RoomObject
+from connserver.protocol.model import pack
 from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
@@ -107,6 +108,7 @@ class SharedState:
         is_first: bool = False,
         reply: tuple[RequestSource, bytes] | None = None,
         resumed: bool = False,
+        rewound_seq: int | None = None,
     ) -> None:
         """Send a viewer the state of its room, the reply to its join, past events and volatile values.
 
@@ -119,6 +121,8 @@ class SharedState:
             seq = viewer.since + viewer.history
             if not resumed:
                 _, events = room.history.since(viewer.since)
+        if rewound_seq is not None:
+            events.insert(0, pack({"msg": "room.anew", "room": room.name, "seq": rewound_seq}))
         newcomer = _Newcomer(
             room=room,
             session=viewer.session,

@@ -148,6 +148,7 @@ class Players:
             # After this error, the libraries of 0.5.0 join again without `chunks`. The minified JavaScript
             # one can report only the refusal of that second join.
             raise ClientError("bad_argument", reason)
+        session.left_world = ""
         self._deletions.make_way(world.name, session.user)
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)

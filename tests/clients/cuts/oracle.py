@@ -55,7 +55,9 @@ def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[F
         allowed |= {"forbidden", "refused"}
     if command.verb == "join" and _may_have_crossed_an_end(command, truth):
         allowed.add("refused")
-    if command.error not in allowed:
+    if command.error == "refused" and "refused" not in allowed and _follows_removal(command, truth):
+        yield Fault(KNOWN_LIMIT, command)
+    elif command.error not in allowed:
         yield Fault(f"{command.verb} fails with {command.error}", command)
     if len(command.request_ids) > 1 and not (command.met_leave or player.expiries):
         yield Fault("a join has hung until the library repeated it", command)
@@ -74,6 +76,17 @@ def _may_have_crossed_an_end(join: Command, truth: Truth) -> bool:
         return any(tag.startswith(FAREWELL) for tag in truth.plain_events)
     tickets = [each.ticket for each in truth.memberships(join.place) if each.reason in ("removed", "closed")]
     return bool(tickets) and (join.tag not in tickets or join.met_leave or join.met_expiry)
+
+
+def _follows_removal(join: Command, truth: Truth) -> bool:
+    """Whether a join has begun a membership that has ended, and that a resume may take for an earlier one."""
+    if join.verb != "join" or join.place not in ROOMS:
+        return False
+    return any(
+        earlier.reason in ("removed", "closed") and (earlier.room == later.room or join.met_failure)
+        for earlier, later in combinations(truth.memberships(join.place), 2)
+        if later.ticket == join.tag and later.reason
+    )
 
 
 def _check_user(player: Player, truth: Truth) -> Iterator[Fault]:
@@ -95,6 +108,8 @@ def _check_place(place: str, player: Player, truth: Truth, history: int) -> Iter
     for view in views:
         if view.is_given_up or view.state is None or (place == "world" and view.reason):
             continue
+        if view.reason == "lost":
+            continue  # in Python, a later join revives it with its listeners
         entries = dict.fromkeys(view.state, True) if place == "world" else view.state.get("slots", {})
         if view.entries != entries:
             yield Fault("listeners disagree with the state", view)
@@ -167,8 +182,10 @@ def _last_number(event: str | Gap) -> int:
 def _numbered_events(view: View, membership: Membership) -> list[str | Gap]:
     """Return the view's events, with gaps in the game's numbers instead of `seq`."""
     base = membership.base_seq
+    if not base and len(view.events) == 1 and isinstance(gap := view.events[0], Gap):
+        base = max(0, gap.last - membership.last - 1)  # no event has shown it
     return [
-        Gap(event.first - base, event.last - base, event.cause) if isinstance(event, Gap) else event
+        Gap(max(1, event.first - base), event.last - base, event.cause) if isinstance(event, Gap) else event
         for event in view.events
     ]
 
@@ -309,7 +326,9 @@ def _check_watch(view: View, truth: Truth) -> Iterator[Fault]:
 
 def _check_world(views: list[View], name: str, truth: Truth) -> Iterator[Fault]:
     reasons = [view.reason for view in views if view.reason and not view.is_given_up]
-    if set(reasons) - {"removed"} or len(reasons) > truth.world_removals:
+    # A rejoin that is resent after a removal is refused.
+    allowed = {"removed", "lost"} if any(view.met_expiry for view in views) else {"removed"}
+    if set(reasons) - allowed or len(reasons) > truth.world_removals:
         yield Fault("a view ends for an untrue reason", views)
     heroes = {hero["name"]: hero for hero in truth.of_kind("hero")}
     own = heroes.get(name, {})

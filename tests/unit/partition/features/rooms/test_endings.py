@@ -187,6 +187,21 @@ def test_history_that_a_recreated_room_never_had_is_no_gap(script, expected):
     assert bob.seen[room] == expected
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_resume_that_crosses_a_second_end_replays_both(seed):
+    mesh = new_mesh(seed=seed)
+    ann = Screen(mesh, name_in(mesh, 0, "user", "ann"))
+    bob = Screen(mesh, name_in(mesh, 1, "user", "bob"))
+    name = name_in(mesh, 0, "room", "table:")
+    bob.join(name)
+    bob.is_deaf = True
+    for script in ("send a, close", f"join {bob.user}", "send b"):
+        ann.call("game.direct", name=name, script=script)
+    ann.start("game.direct", name=name, script="close")
+    bob.resume()
+    assert [text for text in bob.story if text[0] != "+"] == ["a", "closed", "b", "closed"]
+
+
 def test_a_join_after_an_unseen_removal_does_not_hang():
     scene = Scene()
     bob = scene.bob

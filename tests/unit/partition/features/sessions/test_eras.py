@@ -14,6 +14,7 @@ from partition.group import Group
 from partition.loading.assembly import assemble
 from partition.objects.store import Store
 from tests.support.partition_mesh import Mesh, Player
+from tests.support.screens import Screen
 from tests.support.voices import names_in_groups
 
 plugin = Plugin("game", "1")
@@ -158,6 +159,33 @@ def test_the_recovery_of_one_group_ends_the_sessions_of_all(game: Game) -> None:
     far = game.enter(far.user)
     game.call(far, "room.join")
     assert far.rooms[TABLE]["scores"] == {far.user: 1}
+
+
+@pytest.mark.parametrize("is_room_restored", [True, False])
+def test_a_late_rejoin_gets_the_new_events_whose_numbers_it_has_seen(
+    game: Game, is_room_restored: bool
+) -> None:
+    hall = names_in_groups("room", "hall", 2)[0]
+    late = Screen(game, USERS[0])
+    before_room = game.save(0)
+    late.join(hall)
+    late.call("room.send", room=hall, text="kept")
+    with_room = game.save(0)
+    late.call("room.send", room=hall, text="undone")
+    game.recover(0, 2, with_room if is_room_restored else before_room)
+    late.connected = False
+    early = Screen(game, USERS[1])
+    early.join(hall)
+    for text in "abc":
+        early.call("room.send", room=hall, text=text)
+    game.crash(0)
+    late.log_in_again()
+    assert late.story == ["kept", "undone", "a", "b", "c"]
+
+    late.drop()
+    game.tick(121)
+    late.log_in_again()
+    assert len(late.story) == 5, "an ordinary expiry repeats nothing"
 
 
 def test_one_recovery_ends_sessions_once_and_the_next_does_so_again(game: Game) -> None:

@@ -41,10 +41,25 @@ def test_a_player_who_left_after_a_reload_may_return_to_a_started_match():
 
 def test_a_logout_frees_the_seat_and_the_slot_of_a_former_page():
     ann, former, page, name = two_pages()
+    page.drop()
     former.drop()
+    page.resume()
     page.call("logout")
     assert members(ann, name) == ["ann"]
     assert sum(group.sessions.players for group in ann.mesh.members) == 1
+
+
+@pytest.mark.parametrize(("returns", "expected"), [(True, ["ann", "bob"]), (False, ["ann"])])
+def test_a_logout_gives_an_interrupted_tab_time_to_return(returns, expected):
+    ann, other_tab, page, name = two_pages()
+    other_tab.drop()
+    page.call("logout")
+    ann.mesh.tick(10)
+    if returns:
+        other_tab.resume()
+    ann.mesh.tick(10)
+    ann.mesh.drain()
+    assert members(ann, name) == expected
 
 
 def test_a_live_tab_keeps_playing():
