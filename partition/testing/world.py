@@ -270,8 +270,7 @@ class TestWorld:
         if client.resume_error.get("gate"):
             raise error_of(client.resume_error)
         if client.closed:
-            error = "session_expired" if client.closed == "kicked" else client.closed
-            raise ClientError(error, "the session has ended; log in again")
+            raise ClientError(client.closed, "the session has ended; log in again")
 
     def http(
         self,

@@ -16,6 +16,7 @@ from tests.clients.cuts.plan import make_plan
 from tests.clients.cuts.player import Gap
 from tests.clients.cuts.servers import Failures, running_cluster
 from tests.clients.cuts.trial import Trial
+from tests.support import shared
 from tests.support.cluster import Cluster
 
 CONCURRENT_TRIALS = 28
@@ -68,6 +69,7 @@ def run_trials(
 ) -> Results:
     """Play each seed with each library. The puppets are built while the cluster starts."""
     results = Results(folder)
+    shared.folder()  # before the threads, which would each create one
     with tempfile.TemporaryDirectory() as builds, ThreadPoolExecutor() as pool:
         building = {
             name: pool.submit(LIBRARIES[name].build, Path(tempfile.mkdtemp(dir=builds))) for name in libraries

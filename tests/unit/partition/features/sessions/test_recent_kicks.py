@@ -13,8 +13,8 @@ def end_other_sessions(ctx: Context, me: Object) -> None:
     ctx.kick(me, others=True)
 
 
-@pytest.mark.parametrize(("offline_s", "reason"), [(5, "kicked"), (200, "session_expired")])
-def test_a_kick_is_reported_within_the_resume_window(offline_s, reason):
+@pytest.mark.parametrize(("offline_s", "is_final"), [(5, True), (200, False)])
+def test_a_kick_is_reported_within_the_resume_window(offline_s, is_final):
     world = TestWorld([plugin])
     phone = world.login("ann")
     world.drop(phone)
@@ -22,4 +22,6 @@ def test_a_kick_is_reported_within_the_resume_window(offline_s, reason):
     world.advance(offline_s)
     with pytest.raises(ClientError):
         world.resume(phone)
-    assert phone.closed == reason
+    assert phone.resume_error["error"] == "session_expired"
+    assert phone.resume_error.get("gate", False) == is_final
+    assert "retry_after_ms" not in phone.resume_error
