@@ -24,6 +24,8 @@ class RoomPositions(Struct):
     """Whether the client has nothing of any other room. Libraries truncate a long list."""
     joining: set[str] = field(default_factory=set)
     """The rooms whose join the client still awaits."""
+    continued: set[str] = field(default_factory=set)
+    """The rooms whose end was replayed from the client's `seq` on."""
 
 
 def read_positions(listed: Value, rooms: Iterable[str]) -> RoomPositions:

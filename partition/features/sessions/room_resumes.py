@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
-from connserver.limits import DEPARTURES_PER_SESSION, ROOM_HISTORY
+from connserver.limits import DEPARTURES_PER_SESSION
 from connserver.protocol.model import Message, Value, unpack
 from connserver.protocol.records import replace
 from connserver.protocol.watch_rooms import is_watch_room, room_id
@@ -103,6 +103,8 @@ class RoomResumes:
         if positions.wants_events:
             has_nothing = room not in positions.seen and (positions.is_complete or room in positions.joining)
             resume = replace(resume, seq=positions.seen.get(room, SINCE_JOIN), has_nothing=has_nothing)
+        if departures and room in positions.seen:
+            positions.continued.add(room)
         if any(departure.sent_to == NOT_CONNECTED for departure in departures):
             positions.seen.pop(room, None)  # it says nothing about the next membership
         self._send(session, replace(resume, departures=departures))
@@ -186,7 +188,7 @@ class RoomResumes:
         if fields["status"] != 0:
             replies.send(request.source, reply)
             return
-        if fields.get("again") or _may_seem_second(session, room, fields.get("seq")):
+        if fields.get("again"):
             self.answer_second_join(reply, room, request)
             return
         has_ended = room not in session.rooms
@@ -202,12 +204,27 @@ class RoomResumes:
         self.await_join(session, room)
         if has_ended:
             self.catch_up(session, room)
+            if "key" in fields and not is_watch_room(room):
+                self._replay_for_join(session, room)
         is_world = room in self._outcomes.plugins.worlds
         if is_world or self._outcomes.dispatcher.level < FeatureLevel.DEPARTURES:
             replies.send(request.source, reply)
         else:
             repeat = RepeatJoinReply(room, session.oid, request.source, reply, follows_end=has_ended)
             self._router.send(room_id(room), repeat)
+
+    def _replay_for_join(self, session: Session, room: str) -> None:
+        """Send an ended membership whole, if the resume has only continued it.
+
+        The client may not have tied that continuation to its join, which would then wait for a state in vain.
+        """
+        continued = _positions_of(session).continued
+        if room not in continued:
+            return
+        continued.remove(room)
+        last = [departure for departure in session.departures if departure.room == room][-1]
+        resume = replace(self._resume_of(session, room, None), number=last.number, departures=[last])
+        self._send(session, replace(resume, seq=SINCE_JOIN, has_nothing=True))
 
     def answer_second_join(self, reply: bytes, room: str, request: PendingRequest) -> None:
         """Have the room answer the join of a session that was already a member, or refuse it after the end.
@@ -269,19 +286,6 @@ def _positions_of(session: Session) -> RoomPositions:
     if session.positions is None:
         session.positions = RoomPositions()
     return session.positions
-
-
-def _may_seem_second(session: Session, room: str, joined_at: Value) -> bool:
-    """Whether the resume may have merged a join's membership with an earlier one, whose end was missed."""
-    seen = _positions_of(session).seen.get(room)
-    if seen is None or not isinstance(joined_at, int) or seen < joined_at - ROOM_HISTORY:
-        return False
-    earlier = [departure for departure in session.departures if departure.room == room]
-    if earlier and room not in session.rooms:
-        own = earlier.pop()
-        if seen < own.since:
-            return False
-    return any(each.last is None or seen <= each.last <= joined_at for each in earlier)
 
 
 def _has_departed(session: Session, room: str) -> bool:

@@ -55,9 +55,7 @@ def _check_command(command: Command, player: Player, truth: Truth) -> Iterator[F
         allowed |= {"forbidden", "refused"}
     if command.verb == "join" and _may_have_crossed_an_end(command, truth):
         allowed.add("refused")
-    if command.error == "refused" and "refused" not in allowed and _follows_removal(command, truth):
-        yield Fault(KNOWN_LIMIT, command)
-    elif command.error not in allowed:
+    if command.error not in allowed:
         yield Fault(f"{command.verb} fails with {command.error}", command)
     if len(command.request_ids) > 1 and not (command.met_leave or player.expiries):
         yield Fault("a join has hung until the library repeated it", command)
@@ -76,17 +74,6 @@ def _may_have_crossed_an_end(join: Command, truth: Truth) -> bool:
         return any(tag.startswith(FAREWELL) for tag in truth.plain_events)
     tickets = [each.ticket for each in truth.memberships(join.place) if each.reason in ("removed", "closed")]
     return bool(tickets) and (join.tag not in tickets or join.met_leave or join.met_expiry)
-
-
-def _follows_removal(join: Command, truth: Truth) -> bool:
-    """Whether a join has begun a membership that has ended, and that a resume may take for an earlier one."""
-    if join.verb != "join" or join.place not in ROOMS:
-        return False
-    return any(
-        earlier.reason in ("removed", "closed") and (earlier.room == later.room or join.met_failure)
-        for earlier, later in combinations(truth.memberships(join.place), 2)
-        if later.ticket == join.tag and later.reason
-    )
 
 
 def _check_user(player: Player, truth: Truth) -> Iterator[Fault]:

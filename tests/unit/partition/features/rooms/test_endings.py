@@ -213,7 +213,7 @@ def test_a_join_after_an_unseen_removal_does_not_hang():
     scene.finish("close")
     bob.resume()
     assert bob.story[-1] == "closed"
-    assert ticket in bob.answers
+    assert bob.seen[bob.answers[ticket].room] == ["+bob", "closed"]
 
 
 @pytest.mark.parametrize("name", ["table:1", "table:2", "table:3", "table"])
