@@ -44,6 +44,11 @@ class Resumes:
             return
         room = self._rooms.get(resume.room)
         viewer = room.viewers.get(resume.session) if room is not None else None
+        is_overtaken = (
+            viewer is not None and viewer.binding == resume.binding and viewer.number > resume.number
+        )
+        if is_overtaken and not resume.is_member:
+            return  # a search has begun a newer membership, which the client would end instead
         if resume.departures:
             resume = self._replays.send_departures(resume, room)
         if not resume.is_member:

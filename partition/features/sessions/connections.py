@@ -10,7 +10,7 @@ from connserver.errors import ClientError
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.hello import read_build
 from connserver.protocol.model import Message
-from partition.features.sessions.auth.gate import Gate, TurnedAway
+from partition.features.sessions.auth.gate import Gate
 from partition.features.sessions.auth.logins import address_in, send_binding
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.presence import Presence
@@ -152,9 +152,6 @@ class Connections:
         """
         session = self._sessions.get(oid)
         if session is None:
-            if self._sessions.kicks.includes(oid, digest, self._turn.now):
-                # Libraries heed the close code of a kick only after a resume, but always a gate's refusal.
-                return TurnedAway("session_expired", "the game has ended this session", code="kicked")
             return None
         error = self._shared.rates.refusal(session.user)
         if error is not None:

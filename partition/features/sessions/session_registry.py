@@ -16,7 +16,6 @@ from connserver.limits import DEPARTURES_PER_SESSION
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
 from partition.features.rooms.room import NOT_CONNECTED
-from partition.features.sessions.recent_kicks import RecentKicks
 from partition.features.sessions.reply_cache import BLOCK, ReplyCache, direct_events
 from partition.features.sessions.session import NO_ROLES, PendingSearch, Session, StoredSession
 from partition.features.sync.grid import View
@@ -48,7 +47,6 @@ class SessionRegistry:
         self.turn = objects.turn
         self._objects = objects
         self._window_s = window_s
-        self.kicks = RecentKicks(self._window_s)
         self.longest_absence_s = window_s + UNNOTICED_LOSS_S
         """How long a client can be unreachable and still resume."""
         self._max_age_s = max_age_s

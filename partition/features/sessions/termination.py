@@ -104,7 +104,6 @@ class SessionTerminator:
             if session.binding is not None:
                 close(self._sessions.turn, *session.binding, CloseCode.KICKED, "kicked")
             if not session.bot:
-                self._sessions.kicks.add(session, self._sessions.turn.now)
                 self._presence.run_hook("on_leave", session)
             self.end(session, deletes_guest=deletes_guest)
         return len(sessions)

@@ -215,7 +215,7 @@ def _has_join_overtaken_end(view: View, memberships: list[Membership]) -> bool:
     tickets = [join.tag for join in view.joins[1:]]
     starts = [each.base_seq + each.first for each in memberships if each.ticket in tickets]
     gaps = [event for event in view.events if isinstance(event, Gap) and event.cause == "skipped"]
-    return not view.met_expiry and any(gap.last + 1 in starts for gap in gaps)
+    return not view.met_expiry and any(gap.last < start for gap in gaps for start in starts)
 
 
 def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:

@@ -202,6 +202,21 @@ def test_a_resume_that_crosses_a_second_end_replays_both(seed):
     assert [text for text in bob.story if text[0] != "+"] == ["a", "closed", "b", "closed"]
 
 
+def test_a_replayed_end_spares_the_membership_of_a_search_that_has_overtaken_it():
+    for seed in range(30):
+        mesh = new_mesh(seed=seed)
+        ann = Screen(mesh, "ann")
+        name = ann.join("table").name
+        bob = Screen(mesh, name_in(mesh, seed % 3, "user", "bob"))
+        bob.join("table")
+        bob.drop()
+        ann.start("table.do", room=name, script=f"leave {bob.user}")
+        bob.start("room.join", room="table")
+        bob.resume()
+        is_seated = bob.user in ann.session.rooms[name].shared["hands"]
+        assert (name in bob.session.rooms) == is_seated, seed
+
+
 def test_a_join_after_an_unseen_removal_does_not_hang():
     scene = Scene()
     bob = scene.bob
