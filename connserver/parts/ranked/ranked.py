@@ -364,7 +364,7 @@ class Ranked(Part):
     def _cancel_at_logout(self, ctx: Context, me: Object) -> None:
         record = self._record(ctx, me.named)
         if record and not record.offer and not ctx.online(me):
-            self._withdraw(ctx, record, "cancelled")
+            self._withdraw(ctx, record, "party_changed" if record.party else "cancelled")
 
     def _note_block_change(self, ctx: Context, player: str) -> None:
         record = self._record(ctx, player)

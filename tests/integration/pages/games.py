@@ -99,6 +99,7 @@ class Plain(Game):
 
     template = "plain"
     synced_field = "stars: dict[str, int] = shared({})"
+    edits: ClassVar = {'.collect", rate_hz=5': '.collect", rate_hz=50'}
 
     def act(self, player: Screen) -> None:
         player.press("Collect a star")

@@ -213,7 +213,7 @@ def test_a_replayed_end_spares_the_membership_of_a_search_that_has_overtaken_it(
         ann.start("table.do", room=name, script=f"leave {bob.user}")
         bob.start("room.join", room="table")
         bob.resume()
-        is_seated = bob.user in ann.session.rooms[name].shared["hands"]
+        is_seated = any(len(room.users) == 2 for group in mesh.members for room in group.rooms.all())
         assert (name in bob.session.rooms) == is_seated, seed
 
 
