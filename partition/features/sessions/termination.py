@@ -84,6 +84,7 @@ class SessionTerminator:
         """Reply, close the connection and end the session.
 
         The user's disconnected sessions end too, or a reloaded page would hold its seats and its slot.
+        One that may be another live tab first gets a short time to resume.
         """
         gateway, connection, sequence = request.source
         turn = self._sessions.turn
