@@ -432,6 +432,8 @@ CLIENT_ROOMS = client_constants.ROOMS
 """Rooms whose events a client library counts; events of further rooms are passed on uncounted."""
 CLIENT_ROOM_HINT_S = 5.0
 """A client library logs a warning if the application has waited this long for a room that it is not in."""
+CLIENT_UNCLAIMED_ROOM_S = 5.0
+"""How long a client library keeps an ended room that the application has never had, for its `room` method."""
 CLIENT_ROOM_WAIT_S = 600.0
 """The event stream of a room that was never joined ends after this long; its name is probably misspelt."""
 CLIENT_CONNECTIONS = client_constants.CONNECTIONS_PER_CALL

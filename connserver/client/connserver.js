@@ -1008,6 +1008,8 @@ export class Room extends Shares {
   #call; #link; #inputs; #mirrorsValues; #startSeq = Infinity;
   isMember = false;       // a member, with the full state if the room has one
   wasReturned = false;    // a join has returned it to the application
+  wasRequested;           // `Client.room` has returned it
+  keptUntil;              // if it has ended before either
   earlyEvents = [];          // events received on this connection before the join reply
   state = new Map();  // key → Map of sender → value
   gone;               // why the membership has ended: closed, removed or left
@@ -1922,6 +1924,7 @@ export class World extends Unproxied {
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
 const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/reference/clients.md
 const MAX_HISTORY = 256;
+const UNCLAIMED_ROOM_S = 5;
 const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => performance.now();
@@ -2009,6 +2012,7 @@ export class Client extends Shares {
   };
   #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
   #gameStates = new Map();
+  #unclaimed = new Map();  // name → a room that has ended before the application asked for it
   rooms = new Map();
   state = "new";
 
@@ -2063,6 +2067,7 @@ export class Client extends Shares {
     for (const room of this.#allRooms) room.end("left");
     this.#abandonSession(new SessionOver("closed", "the client has signed in as another player"));
     this.rooms.clear();
+    this.#unclaimed.clear();
     this.#token = this.oid = "";
     this.#stream.last = 0;
     this.#options.user = user;
@@ -2188,12 +2193,17 @@ export class Client extends Shares {
   /** Returns a room that the client is in, or that a plugin is about to add the user to. */
   room(name) {
     name = name.normalize();
+    // A resume can replay a whole match before the application has read the event that names its room.
+    const ended = this.#unclaimed.get(name);
+    if (this.#unclaimed.delete(name) && localTime() < ended.keptUntil) return ended;
     const isNew = !this.rooms.has(name), room = this.#room(name);
+    room.wasRequested = true;
     if (isNew) this.#waitForMembership(room);
     return room;
   }
 
   #room(name) {
+    this.#unclaimed.delete(name);
     if (!this.rooms.has(name))
       this.rooms.set(name, new Room(name, this.#link, this.#options.events));
     return this.rooms.get(name);
@@ -2739,9 +2749,17 @@ export class Client extends Shares {
         return;
       }
     }
+    const wasMember = room.isMember;
     room.received(message, max(0, ...pendingJoins.map(call => call.message.history ?? 0)));
     for (const call of pendingJoins) if (!call.reply) call.target = room;
+    if (room.gone && wasMember && !(room.message || room.wasReturned || room.wasRequested)) this.#keepUnclaimed(room);
     if (pendingJoins.length || room.gone) this.#completeJoins(room);
+  }
+
+  #keepUnclaimed(room) {
+    for (const [name, kept] of this.#unclaimed) if (kept.keptUntil <= localTime()) this.#unclaimed.delete(name);
+    room.keptUntil = localTime() + UNCLAIMED_ROOM_S;
+    this.#unclaimed.set(room.name, room);
   }
 
   /** Completes the joins that resolved to a room, if its state has arrived or the membership has ended. */

@@ -71,6 +71,8 @@ class Room(Shares[S]):
         """Whether the client is a member and, in a room with shared state, has received the full state."""
         self._was_returned = False
         """Whether a join has returned this room to the application."""
+        self._was_requested = False
+        """Whether `Client.room` has returned this room to the application."""
         self._end_reason = ""
         """Why the membership has ended: `closed`, `removed` or `left`."""
         self._join_request: Message | None = None

@@ -21,7 +21,7 @@ from connserver.client.events import ClientEvent, DirectEvent, EventsLost, Loss
 from connserver.client.inputs import Inputs
 from connserver.client.reading import error_of, integer, result_of, text
 from connserver.client.room import Ask, Room, Submit
-from connserver.client.shares import SharedState, Shares
+from connserver.client.shares import SharedState, Shares, local_time
 from connserver.client.streams import Stream
 from connserver.errors import NOT_NOW, ClientError, SessionClosed, SessionExpired, SessionOver
 from connserver.limits import (
@@ -32,6 +32,7 @@ from connserver.limits import (
     CLIENT_REPORT_PENDING_EVERY,
     CLIENT_RESUME_BYTES,
     CLIENT_ROOMS,
+    CLIENT_UNCLAIMED_ROOM_S,
     ROOM_HISTORY,
 )
 from connserver.protocol.model import Message, Value
@@ -85,6 +86,8 @@ class Session:
         self._patience_s = patience_s
         self._queue_capacity = events
         self._last_ticket = 0
+        self._unclaimed: dict[str, tuple[Room[Any], float]] = {}
+        """Rooms that have ended before the application asked for them, and until when each is kept."""
 
     # --- connections ----------------------------------------------------------------------------------------
 
@@ -156,6 +159,7 @@ class Session:
         for room in self.rooms.values():
             room._end("left")
         self.rooms.clear()
+        self._unclaimed.clear()
         self.live.clear()
 
     def end(self, error: Exception) -> None:
@@ -232,8 +236,22 @@ class Session:
     def room(self, name: str) -> Room[Any]:
         """Get or create the room with this name. The client may not be a member yet."""
         if name not in self.rooms:
+            self._unclaimed.pop(name, None)
             self.rooms[name] = Room(name, self._send_call, self._queue_capacity, self._send_input)
         return self.rooms[name]
+
+    def take_unclaimed(self, name: str) -> Room[Any] | None:
+        """Return a room that has just ended, if the application has never had it.
+
+        A resume can replay a whole match before the application has read the event that names its room.
+        """
+        room, until = self._unclaimed.pop(name, (None, -inf))
+        return room if local_time() < until else None
+
+    def _keep_unclaimed(self, room: Room[Any]) -> None:
+        now = local_time()
+        self._unclaimed = {name: kept for name, kept in self._unclaimed.items() if now < kept[1]}
+        self._unclaimed[room.name] = room, now + CLIENT_UNCLAIMED_ROOM_S
 
     def _joined(self, call: Call, reply: Message, now: float) -> None:
         """Handle a successful join reply. The join completes once the room's initial state has arrived."""
@@ -325,6 +343,7 @@ class Session:
             if message["msg"] != "room.shared" and not is_end and any(call.room == name for call in joins):
                 room._early_events.append(message)
                 return
+        was_member = room._is_member
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))
         for call in joins:  # any of these joins may have resolved to this room
             if call.reply is None:
@@ -334,6 +353,9 @@ class Session:
                 self.live.add(name)
             else:
                 self.live.discard(name)
+        is_claimed = room._join_request or room._was_returned or room._was_requested
+        if room._end_reason and was_member and not is_claimed:
+            self._keep_unclaimed(room)
         if joins or room._end_reason:
             self._complete_joins(room)
 

@@ -435,8 +435,11 @@ class Client(Shares[S]):
         that takes over 5 s.
         """
         name = composed(name)
+        if (ended := self._session.take_unclaimed(name)) is not None:
+            return ended
         is_new = name not in self._session.rooms
         room = self._session.room(name)
+        room._was_requested = True
         if is_new:
             self._add_wait(self._wait_for_membership(room))
         return room

@@ -12,6 +12,8 @@ export class Room extends Shares {
   #call; #link; #inputs; #mirrorsValues; #startSeq = Infinity;
   isMember = false;       // a member, with the full state if the room has one
   wasReturned = false;    // a join has returned it to the application
+  wasRequested;           // `Client.room` has returned it
+  keptUntil;              // if it has ended before either
   earlyEvents = [];          // events received on this connection before the join reply
   state = new Map();  // key → Map of sender → value
   gone;               // why the membership has ended: closed, removed or left

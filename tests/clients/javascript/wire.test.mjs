@@ -67,6 +67,22 @@ test("an input that was in flight at the end of its room causes no warning", asy
   assert.deepEqual(warnings, []);
 });
 
+test("a match that has just ended unseen is returned once", async context => {
+  const { client, receive } = await enter(context);
+  function play(room) {
+    receive({ msg: "room.shared", room, key: "bob", seq: 0, all: true, set: { winner: "ann" } });
+    receive({ msg: "room.left", room, reason: "closed" });
+  }
+  client.room("duel:known");
+  for (const name of ["duel:known", "duel:late", "duel:unseen"]) play(name);
+  const room = client.room("duel:unseen");
+  assert.deepEqual([room.shared.winner, room.gone], ["ann", "closed"]);
+  assert.equal(client.room("duel:unseen").gone, undefined);
+  assert.equal(client.room("duel:known").gone, undefined);
+  time.now += 6;
+  assert.equal(client.room("duel:late").gone, undefined);
+});
+
 test("a burst of short messages is padded once, and only after a recent input", async context => {
   const { client, room, sent } = await enter(context, {}, { wake_bytes: 512 });
   async function paddings(...texts) {

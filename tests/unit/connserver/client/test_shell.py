@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from connserver.client import Client, ClientError, RoomMessage, shell
+from connserver.client import Client, ClientError, RoomLeft, RoomMessage, session, shell
 from tests.support.fake_gateway import PATIENCE_S, Gateway
 
 Story = Callable[[Client, Gateway], Awaitable[None]]
@@ -115,6 +115,27 @@ def test_a_quiet_room_in_which_a_plugin_has_put_the_user_stays_open(run: Run) ->
         gateway.say({"msg": "room.message", "room": "quiet", "seq": 7, "from": "bob"})
         assert await first == RoomMessage("quiet", 7, "bob", {})
         assert me.room("quiet").events() is events and gateway.asked == [("room.who", "quiet")]
+
+    run(story)
+
+
+@pytest.mark.parametrize(("kept_s", "asks_early"), [(60, False), (60, True), (0, False)])
+def test_a_match_that_has_just_ended_unseen_is_returned_once(
+    run: Run, monkeypatch: pytest.MonkeyPatch, kept_s: float, asks_early: bool
+) -> None:
+    monkeypatch.setattr(session, "CLIENT_UNCLAIMED_ROOM_S", kept_s)
+
+    async def story(me: Client, gateway: Gateway) -> None:
+        early = me.room("duel:1") if asks_early else None
+        gateway.say({"msg": "room.shared", "room": "duel:1", "seq": 0, "all": True, "set": {"winner": "ann"}})
+        gateway.say({"msg": "room.left", "room": "duel:1", "reason": "closed"})
+        gateway.say({"msg": "playing", "n": 1})
+        await anext(me.events())
+        if kept_s:
+            room = early or me.room("duel:1")
+            assert room.shared == {"winner": "ann"}
+            assert [event async for event in room.events()] == [RoomLeft("duel:1", "closed")]
+        assert me.room("duel:1").shared == {}, "it awaits the next membership"
 
     run(story)
 
