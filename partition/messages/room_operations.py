@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from partition.messages.operations import Close, Move, Operation, Send
+from partition.messages.operations import Close, Find, Join, Move, Operation, Send
 from partition.messages.pending_requests import RequestSource
 
 
@@ -41,7 +41,7 @@ class RepeatJoinReply(Operation, tag="room.join.reply"):
     source: RequestSource
     body: bytes
     follows_end: bool = False
-    """The session has learned that the membership is over, and has asked for its replay."""
+    """The session knows of an end that the room has sent or will replay first, so nothing is checked."""
     refusal: bytes = b""
     """If set, it is sent instead of `body` once the membership is over."""
 
@@ -53,4 +53,4 @@ class Detour(Operation, tag="room.detour"):
     """
 
     route: tuple[int, ...]
-    operation: Send | SendAfterJoins | Move | RemoveUser | StartRoom | Close | RepeatJoinReply
+    operation: Send | SendAfterJoins | Move | RemoveUser | StartRoom | Close | RepeatJoinReply | Join | Find

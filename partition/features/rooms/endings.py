@@ -5,7 +5,8 @@ bytes that are already packed, and stays in memory. It is also stored, to surviv
 its viewers is known to be offline.
 
 This is a bounded cache. The reason for the end is stored with the session (`sessions.room_resumes`), and a
-client whose ending is gone gets that reason after a gap.
+client whose ending is gone gets that reason after a gap. The ending has a copy of that `Departure` in memory,
+for a resume that was sent before its session knew of it.
 
 While a name has an ending, a new room of that name numbers its events above the old ones. A resume has only
 the name and a `seq`, which would otherwise fit both rooms.
@@ -14,7 +15,6 @@ the name and a `seq`, which would otherwise fit both rooms.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable
 from itertools import count
 from math import inf
 from typing import ClassVar
@@ -31,11 +31,12 @@ from partition.features.sync.snapshots import Snapshot
 from partition.kernel.event_log import last_within
 from partition.kernel.system_objects import StoredRecord
 from partition.kernel.turn import TURN_BYTES
+from partition.messages.operations import Departure
 from partition.objects.erased_user import ErasedUser
 
-VIEWER_BYTES = 400
+VIEWER_BYTES = 800
 EVENT_BYTES = 40
-"""The approximate memory of a viewer with its index entry, and of an event without its data."""
+"""The approximate memory of a viewer with its index entry and departure, and of an event without its data."""
 
 
 class FormerViewer(Row):
@@ -120,6 +121,8 @@ class Endings:
         self._unstored = _Index()
         self._serials = count()
         self._count_by_room = Counter[str]()
+        self._departures: dict[tuple[str, int], dict[int, Departure]] = {}
+        """By (room, session) and the number of the join, oldest first."""
         core.rooms.events_erased.connect(self._erase)
 
     def load(self) -> None:
@@ -132,11 +135,20 @@ class Endings:
         key = room, session, number
         return self._stored.by_viewer.get(key) or self._unstored.by_viewer.get(key)
 
-    def record(self, room: Room, viewers: Iterable[Viewer]) -> None:
+    def departures(self, room: str, session: int) -> dict[int, Departure]:
+        """Return a session's departures from a room that have an ending, by the number of the join."""
+        return self._departures.get((room, session), {})
+
+    def set_departure(self, session: int, departure: Departure) -> None:
+        """Add or replace the departure of a membership, if that has an ending."""
+        if self.find(departure.room, session, departure.number) is not None:
+            self._departures.setdefault((departure.room, session), {})[departure.number] = departure
+
+    def record(self, room: Room, viewers: list[Viewer]) -> None:
         """Send the last state to viewers that are about to be removed, and keep it for them."""
         if room.watched:
             return  # it has no events, and its watchers may not be allowed to see the present state
-        self._states.flush(room)
+        self._states.flush(room, viewers)
         core = self._core
         clients = [viewer for viewer in viewers if BOT_ROLE not in viewer.roles]
         if not clients or core.dispatcher.level < FeatureLevel.DEPARTURES:
@@ -215,7 +227,13 @@ class Endings:
         base_seqs[ending.room] = max(base, base_seqs.get(ending.room, 0))
 
     def _drop(self, index: _Index, key: int) -> None:
-        room = index.by_id[key].room
+        ending = index.by_id[key]
+        room = ending.room
+        for session, viewer in ending.viewers.items():
+            departures = self.departures(room, session)
+            departures.pop(viewer.number, None)
+            if not departures:
+                self._departures.pop((room, session), None)
         self._count_by_room[room] -= 1
         if not self._count_by_room[room]:
             del self._count_by_room[room]

@@ -328,7 +328,7 @@ class Joins:
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
         if former is not None and self._outcomes.dispatcher.level >= FeatureLevel.DEPARTURES:
-            answer["again"] = True  # see `RoomResumes.answer_second_join`
+            answer["again"] = True  # see `RoomResumes.answer_through_room`
         body = b""
         reply = None
         if join.question is not None:

@@ -220,6 +220,7 @@ class Members:
                 history=viewer.history,
                 last=room.history.last,
             )
+            self._endings.set_departure(viewer.session, departure)
         self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number, departure))
 
     def remove_watchers(self, watchers: list[tuple[Room, Viewer]]) -> None:
@@ -423,7 +424,7 @@ class Members:
     def close_now(self, room: Room) -> None:
         """Remove all members and delete the room. A large room is emptied over several ticks."""
         if not room.closing:
-            self._endings.record(room, room.viewers.values())  # a closing room publishes no changes
+            self._endings.record(room, list(room.viewers.values()))  # a closing room publishes no changes
             room.closing = True
             self._rooms.write(room)
             self.seats.report(room.name, room.search)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from connserver.cluster.messages import OutputKind
-from connserver.limits import ROOM_HISTORY
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from connserver.protocol.watch_rooms import is_watch_room
@@ -44,7 +43,7 @@ class Replays:
 
     def send_departures(self, resume: Resume, room: Room | None) -> Resume:
         """Replay the memberships whose ends the client has missed. Returns the resume as it stands then."""
-        for departure in self._missed(resume, room):
+        for departure in _missed(resume, self._take_unsent(resume), room):
             if resume.seq is not None and 0 <= resume.seq < departure.since:  # it is from an earlier one
                 resume = replace(resume, seq=SINCE_JOIN, has_nothing=True)
             size_before = self._turn.size
@@ -54,36 +53,27 @@ class Replays:
                 resume = replace(resume, seq=SINCE_JOIN, has_nothing=True)
         return resume
 
-    def _missed(self, resume: Resume, room: Room | None) -> list[Departure]:
-        """Return the departures from that of the membership in which the client still is.
+    def _take_unsent(self, resume: Resume) -> list[Departure]:
+        """Return the departures that the resume's connection has not been sent, and record them as sent.
 
-        A client names only a room and a `seq`. If the session has been in that room several times, it means
-        the newest membership that has that `seq`, but none after an end that it was never sent.
+        A resume can cross `Removed`. If that end waited for the session to ask again, a new membership could
+        reach the client first, which would take it for the former one.
         """
-        seen = resume.seq
-        if seen is None or seen == SINCE_JOIN:
-            return resume.departures
-        has_seq: list[bool] = []
+        announced = self._endings.departures(resume.room, resume.session)
+        departures = []
         for departure in resume.departures:
-            if departure.last is None:
-                has_seq.append(self._may_have_seq(resume, departure.number, seen))
-            else:
-                has_seq.append(departure.since <= seen <= departure.last)
-            if departure.sent_to == NOT_CONNECTED:
-                break
-        else:
-            if resume.is_member and room is not None and resume.session in room.viewers:
-                since = room.viewers[resume.session].since or 0
-                has_seq.append(since <= seen <= room.history.last)
-            elif resume.is_member:  # the newest membership has just ended too, and the session will ask again
-                has_seq.append(self._may_have_seq(resume, resume.number, seen))
-        matches = [position for position, is_match in enumerate(has_seq) if is_match]
-        return resume.departures[max(matches, default=len(has_seq) - 1) :]
-
-    def _may_have_seq(self, resume: Resume, number: int, seq: int) -> bool:
-        """Whether a `seq` fits a membership whose end has yet to reach its session."""
-        ending = self._endings.find(resume.room, resume.session, number)
-        return ending is None or ending.since - ROOM_HISTORY <= seq
+            exact = announced.get(departure.number)  # the session may only have expected this end
+            if exact is None:
+                departures.append(departure)
+            elif exact.sent_to != resume.binding or resume.has_discarded:
+                departures.append(replace(exact, sent_to=departure.sent_to))
+        if resume.seq not in (None, SINCE_JOIN):
+            newest_known = max((departure.number for departure in resume.departures), default=-1)
+            crossed = (each for each in announced.values() if each.number > newest_known)
+            departures += [each for each in crossed if each.sent_to != resume.binding]
+        for departure in departures:
+            self._endings.set_departure(resume.session, replace(departure, sent_to=resume.binding))
+        return departures
 
     def _send_departure(self, resume: Resume, departure: Departure) -> None:
         ending = self._endings.find(resume.room, resume.session, departure.number)
@@ -141,3 +131,27 @@ class Replays:
 
     def _send(self, binding: Binding, message: Message) -> None:
         self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
+
+
+def _missed(resume: Resume, departures: list[Departure], room: Room | None) -> list[Departure]:
+    """Return the departures from that of the membership in which the client still is.
+
+    A client names only a room and a `seq`. If the session has been in that room several times, it means the
+    newest membership that has that `seq`, but none after an end that it was never sent.
+    """
+    seen = resume.seq
+    if not departures or seen is None or seen == SINCE_JOIN:
+        return departures
+    has_seq: list[bool] = []
+    for departure in departures:
+        has_seq.append(departure.last is None or departure.since <= seen <= departure.last)
+        if departure.sent_to == NOT_CONNECTED:
+            break
+    else:
+        if resume.is_member and room is not None and resume.session in room.viewers:
+            since = room.viewers[resume.session].since or 0
+            has_seq.append(since <= seen <= room.history.last)
+        elif resume.is_member and departures[-1].number < resume.number:
+            return []  # the newest has just ended too, without an ending, and the session will ask again
+    matches = [position for position, is_match in enumerate(has_seq) if is_match]
+    return departures[max(matches, default=len(has_seq) - 1) :]

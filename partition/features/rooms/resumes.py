@@ -49,8 +49,7 @@ class Resumes:
         )
         if is_overtaken and not resume.is_member:
             return  # a search has begun a newer membership, which the client would end instead
-        if resume.departures:
-            resume = self._replays.send_departures(resume, room)
+        resume = self._replays.send_departures(resume, room)
         if not resume.is_member:
             if room is not None and viewer is not None and viewer.number <= resume.number:
                 self._members.leave(room, viewer)  # a resume that crossed its removal has put it back
@@ -58,7 +57,7 @@ class Resumes:
         if viewer is not None:
             self._reconnect(resume, room, viewer)
         elif self._endings.find(resume.room, resume.session, resume.number) is not None:
-            return  # the resume has crossed `Removed`, upon which the session asks for the ending
+            return  # the resume has crossed `Removed`
         elif self._members.is_plain(resume.room, room):
             self._reconnect(resume, room, None)
         else:

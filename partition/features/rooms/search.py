@@ -20,6 +20,7 @@ from partition.features.rooms.stored_form import LegacySearch, StoredOpening
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.system_objects import SystemObjects
 from partition.messages.operations import Find, Join, Report
+from partition.messages.room_operations import Detour
 
 MAX_REFUSALS = 8
 """After this many consecutive refusals, the user gets a new room."""
@@ -167,20 +168,25 @@ def search_id(kind: str, values: list[object]) -> ObjectId:
     return named_id("room.search", f"{kind}:{values!r}")
 
 
-def continue_search(router: CallRouter, join: Join) -> None:
+def continue_search(router: CallRouter, join: Join, via: tuple[int, ...] = ()) -> None:
     """Send a join to the next room that the user is already in or, if none is left, to its search.
 
-    `join.room` is the kind, or the room that last refused the join.
+    `join.room` is the kind, or the room that last refused the join. `via` are the IDs of a `Detour`.
     """
     kind, _, suffix = join.room.partition(":")
     if suffix:
         join = msgspec.structs.replace(join, refused=[*join.refused, join.room])
     if join.present:
         room, *present = join.present
-        join = msgspec.structs.replace(join, room=room, present=present, create=False)
-        router.send(named_id("room", room), join)
+        target = named_id("room", room)
+        operation: Join | Find = msgspec.structs.replace(join, room=room, present=present, create=False)
     else:
-        router.send(join.search, Find(join.search, kind, join))
+        target = join.search
+        operation = Find(join.search, kind, join)
+    if via:
+        router.send(via[0], Detour((*via, target), operation))
+    else:
+        router.send(target, operation)
 
 
 def _random_name(random: Random) -> str:

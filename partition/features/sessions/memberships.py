@@ -14,7 +14,7 @@ import msgspec
 
 from connserver.errors import ClientError
 from connserver.limits import MATCHES_PER_USER, ROOM_NAME_CHARS
-from connserver.protocol.model import Message, unpack
+from connserver.protocol.model import Message
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import RoomKind
@@ -152,7 +152,8 @@ class Memberships:
         number = self._sessions.begin_search(session, join)
         rooms = {room for other in self._sessions.of_user(session.user) for room in other.rooms}
         present = sorted(room for room in rooms if room.startswith(f"{join.room}:"))
-        continue_search(self._router, msgspec.structs.replace(join, number=number, present=present))
+        join = msgspec.structs.replace(join, number=number, present=present)
+        continue_search(self._router, join, via=self.resumes.take_replaying(session, join.room))
 
     def _start_queued(self, search: PendingSearch, without: int = 0) -> None:
         """Start the joins that were queued behind a finished search, except those of the session
@@ -193,10 +194,9 @@ class Memberships:
         if joined.question is not None:
             if joined.inside and session is not None:
                 resent = self._outcomes.replies.take_resent(joined.question)
-            is_sent = not joined.searched
-            if joined.searched and unpack(joined.body).get("again"):
-                self.resumes.answer_second_join(joined.body, room, joined.question)
-                is_sent = True
+            is_sent = True
+            if joined.searched:
+                is_sent = self.resumes.answer_through_room(session, joined, joined.question)
             self._outcomes.replies.keep(joined.question, joined.body, is_sent=is_sent, later=joined.later)
         has_left = session is None or room not in session.rooms
         if joined.inside and joined.has_waited and has_left:

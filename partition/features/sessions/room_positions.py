@@ -26,6 +26,8 @@ class RoomPositions(Struct):
     """The rooms whose join the client still awaits."""
     continued: set[str] = field(default_factory=set)
     """The rooms whose end was replayed from the client's `seq` on."""
+    replaying: set[str] = field(default_factory=set)
+    """The rooms that were asked to replay an end, and may not have done so yet."""
 
 
 def read_positions(listed: Value, rooms: Iterable[str]) -> RoomPositions:

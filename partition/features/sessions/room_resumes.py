@@ -29,7 +29,7 @@ from partition.features.sessions.room_positions import RoomPositions, read_posit
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
-from partition.messages.operations import Departure, Removed, Resume
+from partition.messages.operations import Departure, Joined, Removed, Resume
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.room_operations import RepeatJoinReply
 from partition.messages.world_operations import SyncAvatar
@@ -67,11 +67,15 @@ class RoomResumes:
         for room in sorted(positions.seen.keys() - session.rooms.keys() - ended):
             if room.partition(":")[0] not in searched and room != session.left_world:
                 self._send_left(session, room, self._left_reason(session, room))
-        for room in sorted(ended - session.rooms.keys()):
+        former = ended - session.rooms.keys()
+        unseen = former - positions.seen.keys()
+        for room in sorted(former - unseen):
             self.catch_up(session, room)
         profile = self._profile(session)
         for room in sorted(session.rooms):
             self.catch_up(session, room, profile)
+        for room in sorted(unseen):  # the application may learn their names from the state of a party
+            self.catch_up(session, room)
 
     def update_roles(self, session: Session) -> None:
         """Have a session's rooms send it the fields that its new roles may see."""
@@ -105,9 +109,23 @@ class RoomResumes:
             resume = replace(resume, seq=positions.seen.get(room, SINCE_JOIN), has_nothing=has_nothing)
         if departures and room in positions.seen:
             positions.continued.add(room)
-        if any(departure.sent_to == NOT_CONNECTED for departure in departures):
+        if departures:
+            positions.replaying.add(room)
+        if not resume.is_member or any(departure.sent_to == NOT_CONNECTED for departure in departures):
             positions.seen.pop(room, None)  # it says nothing about the next membership
         self._send(session, replace(resume, departures=departures))
+
+    def take_replaying(self, session: Session, kind: str) -> tuple[int, ...]:
+        """Return the IDs of the rooms of a kind whose replay a search must not overtake.
+
+        If the search found such a room again, the client would take the replayed end for the new one's.
+        """
+        if session.positions is None:
+            return ()
+        replaying = session.positions.replaying
+        rooms = sorted(room for room in replaying if room.startswith(f"{kind}:"))
+        replaying.difference_update(rooms)
+        return tuple(map(room_id, rooms))
 
     def _take_missed(self, session: Session, room: str) -> list[Departure]:
         """Return the departures from a room that are to be replayed, and record them as sent."""
@@ -189,7 +207,7 @@ class RoomResumes:
             replies.send(request.source, reply)
             return
         if fields.get("again"):
-            self.answer_second_join(reply, room, request)
+            self._answer_second_join(reply, room, request)
             return
         has_ended = room not in session.rooms
         if has_ended and not _has_departed(session, room):
@@ -224,9 +242,23 @@ class RoomResumes:
         continued.remove(room)
         last = [departure for departure in session.departures if departure.room == room][-1]
         resume = replace(self._resume_of(session, room, None), number=last.number, departures=[last])
-        self._send(session, replace(resume, seq=SINCE_JOIN, has_nothing=True))
+        self._send(session, replace(resume, seq=SINCE_JOIN, has_nothing=True, has_discarded=True))
+        _positions_of(session).replaying.add(room)
 
-    def answer_second_join(self, reply: bytes, room: str, request: PendingRequest) -> None:
+    def answer_through_room(self, session: Session | None, joined: Joined, request: PendingRequest) -> bool:
+        """Have the room answer a search, if its reply could overtake `room.left`. Returns whether it will."""
+        room = joined.room
+        if unpack(joined.body).get("again"):
+            self._answer_second_join(joined.body, room, request)
+            return True
+        if not joined.inside or session is None or not _has_departed(session, room):
+            return False
+        # The client would return its former membership from this join.
+        reply = RepeatJoinReply(room, session.oid, request.source, joined.body, follows_end=True)
+        self._router.send(room_id(room), reply)
+        return True
+
+    def _answer_second_join(self, reply: bytes, room: str, request: PendingRequest) -> None:
         """Have the room answer the join of a session that was already a member, or refuse it after the end.
 
         After `room.left`, a client would take its success for a new membership, and wait for the state.

@@ -112,7 +112,7 @@ class Updates:
         return self._sent_at
 
     def claim_extra(self, now: float) -> bool:
-        """Claim an update outside the schedule. A crowd that is removed at one instant shares one."""
+        """Claim an update outside the schedule. Returns False if this instant has already had one."""
         if now == self._extra_at:
             return False
         self._extra_at = now

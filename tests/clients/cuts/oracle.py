@@ -179,8 +179,6 @@ def _numbered_events(view: View, membership: Membership) -> list[str | Gap]:
 
 def _is_spliced(view: View, memberships: list[Membership], history: int, resumed_at: set[int]) -> bool:
     """Whether a resume has named a `seq` that fits two memberships, and the view has followed the later."""
-    if _has_join_overtaken_end(view, memberships):
-        return True
 
     def fits(membership: Membership, seq: int) -> bool:
         first = membership.first - (history if membership.ticket else 0)
@@ -208,14 +206,6 @@ def _is_spliced(view: View, memberships: list[Membership], history: int, resumed
             if not any(_compare(after, replace(later, first=max(1, number)), 0)):
                 return True
     return False
-
-
-def _has_join_overtaken_end(view: View, memberships: list[Membership]) -> bool:
-    """Whether a member's second join has continued the view after a reported gap, which contains an end."""
-    tickets = [join.tag for join in view.joins[1:]]
-    starts = [each.base_seq + each.first for each in memberships if each.ticket in tickets]
-    gaps = [event for event in view.events if isinstance(event, Gap) and event.cause == "skipped"]
-    return not view.met_expiry and any(gap.last < start for gap in gaps for start in starts)
 
 
 def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:

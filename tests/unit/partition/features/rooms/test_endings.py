@@ -1,9 +1,12 @@
 """A membership has an exact beginning and end on the player's screen, whenever the connection is cut."""
 
+from collections import deque
+
 import pytest
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import DEPARTURES_PER_SESSION
+from connserver.protocol.watch_rooms import room_id
 from partition.features.rooms import endings
 from tests.support.screens import Screen, name_in, new_mesh
 
@@ -30,6 +33,14 @@ class Scene:
         return [image for image in self.mesh.images() if image.kind == endings.Ending.KIND]
 
 
+def drain_except(mesh, source, target):
+    """Deliver everything but the messages from one group to another, which stay in flight."""
+    delayed = mesh.waiting.pop((source, target), deque())
+    while mesh.deliver():
+        delayed += mesh.waiting.pop((source, target), ())
+    mesh.waiting[source, target] = delayed
+
+
 @pytest.mark.parametrize(("end", "reason"), ENDS)
 def test_a_connected_player_gets_the_last_state_of_a_timer(end, reason):
     scene = Scene()
@@ -40,6 +51,17 @@ def test_a_connected_player_gets_the_last_state_of_a_timer(end, reason):
     assert scene.bob.story == ["+bob", reason]
     assert room.shared == LAST_STATE
     assert not scene.stored, "nothing is stored while everybody is connected"
+
+
+@pytest.mark.parametrize(("end", "reason"), ENDS)
+def test_a_second_end_at_the_same_instant_has_its_own_last_state(end, reason):
+    scene = Scene()
+    Screen(scene.mesh, "cid").join(scene.name)
+    room = scene.bob.join(scene.name)
+    scene.finish("leave cid")
+    scene.ann.call("table.do", room=scene.name, script=end, winner="bob")
+    assert scene.bob.story[-1] == reason
+    assert room.shared["laps"] == {"ann": 3, "bob": 3}
 
 
 @pytest.mark.parametrize(("end", "reason"), ENDS)
@@ -202,8 +224,9 @@ def test_a_resume_that_crosses_a_second_end_replays_both(seed):
     assert [text for text in bob.story if text[0] != "+"] == ["a", "closed", "b", "closed"]
 
 
-def test_a_replayed_end_spares_the_membership_of_a_search_that_has_overtaken_it():
-    for seed in range(30):
+def test_a_replayed_end_spares_the_membership_of_a_search_that_has_overtaken_it(monkeypatch):
+    monkeypatch.setattr(endings, "ENDINGS_BYTES", 0)  # so the room cannot replay before the session asks
+    for seed in range(9):
         mesh = new_mesh(seed=seed)
         ann = Screen(mesh, "ann")
         name = ann.join("table").name
@@ -212,9 +235,85 @@ def test_a_replayed_end_spares_the_membership_of_a_search_that_has_overtaken_it(
         bob.drop()
         ann.start("table.do", room=name, script=f"leave {bob.user}")
         bob.start("room.join", room="table")
-        bob.resume()
+        slow_way = mesh.ranges.of(room_id(name)), seed % 3
+        drain_except(mesh, *slow_way)
+        bob.begin_resume()
+        drain_except(mesh, *slow_way)
+        mesh.drain()
         is_seated = any(len(room.users) == 2 for group in mesh.members for room in group.rooms.all())
-        assert (name in bob.session.rooms) == is_seated, seed
+        assert any(room._is_member for room in bob.session.rooms.values()) == is_seated, seed
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+@pytest.mark.parametrize("asked", ["table", "table:1"])
+def test_an_end_precedes_the_membership_that_a_crossing_join_begins(asked, is_cut):
+    """Bob's removal, his resume and his second join all race, between three groups."""
+    for seed in range(60):
+        mesh = new_mesh(seed=seed)
+        ann = Screen(mesh, "ann")
+        name = ann.join(asked).name
+        bob = Screen(mesh, name_in(mesh, seed % 3, "user", "bob"))
+        first = bob.join(asked)
+        bob.is_deaf = is_cut
+        ann.start("table.do", room=name, script=f"send a, leave {bob.user}, send b")
+        for _ in range(mesh.dice.randrange(12)):
+            mesh.deliver()
+        if is_cut:
+            bob.begin_resume()
+        ticket = bob.start("room.join", room=asked)
+        mesh.drain()
+        assert bob.seen[first] == [f"+{bob.user}", "a", "removed"], seed
+        is_seated = any(len(room.users) == 2 for group in mesh.members for room in group.rooms.all())
+        if is_seated:
+            assert bob.seen[bob.answers[ticket].room][0] == f"+{bob.user}", seed
+            assert bob.answers[ticket].room is bob.session.rooms[name], seed
+
+
+def test_a_search_does_not_overtake_the_replay_of_an_end():
+    for seed in range(30):
+        mesh = new_mesh(seed=seed)
+        ann = Screen(mesh, "ann")
+        name = ann.join("table").name
+        bob = Screen(mesh, name_in(mesh, seed % 3, "user", "bob"))
+        first = bob.join("table")
+        bob.drop()
+        ann.call("table.do", room=name, script=f"leave {bob.user}")
+        bob.begin_resume()
+        bob.start("room.join", room="table")
+        drain_except(mesh, seed % 3, mesh.ranges.of(room_id(name)))
+        mesh.drain()
+        assert bob.seen[first][-1] == "removed", seed
+        assert bob.session.rooms[name] is not first, seed
+
+
+def test_a_room_that_the_client_has_never_seen_is_replayed_after_its_others():
+    mesh = new_mesh(groups=1)
+    ann = Screen(mesh, "ann")
+    bob = Screen(mesh, "bob")
+    bob.join("table:party")
+    bob.drop()
+    for script in ("join bob", "close"):
+        ann.call("game.direct", name="table:match", script=script)
+    rooms = []
+    bob.session._room_event = lambda name, message: rooms.append(name)
+    bob.resume()
+    assert list(dict.fromkeys(rooms)) == ["table:party", "table:match"]
+
+
+def test_a_search_that_ends_on_a_new_connection_loses_no_event():
+    for seed in range(60):
+        mesh = new_mesh(seed=seed)
+        ann = Screen(mesh, "ann")
+        name = ann.join("table").name
+        bob = Screen(mesh, name_in(mesh, seed % 3, "user", "bob"))
+        bob.join("table")
+        bob.is_deaf = True
+        ann.call("table.do", room=name, script=f"leave {bob.user}, send a")
+        ticket = bob.start("room.join", room="table")
+        for _ in range(mesh.dice.randrange(8)):
+            mesh.deliver()
+        bob.resume()
+        assert bob.seen[bob.answers[ticket].room] == [f"+{bob.user}"], seed
 
 
 def test_a_join_after_an_unseen_removal_does_not_hang():
