@@ -297,6 +297,8 @@ class Context(ABC):
         """End all sessions of a user, who can be in any partition. The user can log in again.
 
         The clients are disconnected with close code 4003. With `others=True`, the calling session is kept.
+        A client that is offline sees an expired session instead, and may log in again by itself. To keep a
+        user out, refuse them in a gate.
         """
 
     @abstractmethod
