@@ -98,6 +98,8 @@ class Worlds:
             world.gone and any(call.joins and call.room == name for call in self._session.calls)
         ):
             self.unrequested.add(name)
+        elif room is None and world.entities:
+            return _HANDLED  # a zone's frame has followed `room.left`, before the world's task has read that
         else:
             if room is None or not room._is_member:
                 world._inputs.forget()

@@ -230,6 +230,7 @@ def test_another_session_takes_over_and_the_world_is_joined_again(monkeypatch, c
             gateway.receive({"msg": "room.rejected", "room": ZONE, "method": "a", "error": "refused"})
             assert "input a was rejected" in caplog.text
             gateway.receive({"msg": "room.left", "room": "realm", "reason": "replaced"})
+            gateway.receive(FIRST)  # the zone is in another group, so its frames can be late
             await until(lambda: reasons)
             gateway.receive(FIRST)
             assert (reasons, world.input("a"), client._session.rooms) == (["replaced"], 0, {})
