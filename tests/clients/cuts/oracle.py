@@ -182,7 +182,8 @@ def _is_spliced(view: View, memberships: list[Membership], history: int, resumed
 
     def fits(membership: Membership, seq: int) -> bool:
         first = membership.first - (history if membership.ticket else 0)
-        return first - 1 <= seq - membership.base_seq <= membership.last
+        last = membership.last + int(view.met_failure)  # the gap for a lost end has one more number
+        return first - 1 <= seq - membership.base_seq <= last
 
     for seq in resumed_at:
         for earlier, later in combinations([each for each in memberships if fits(each, seq)], 2):
