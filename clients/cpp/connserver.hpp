@@ -2416,6 +2416,7 @@ class Client final : public Shared {
       } else if (call->done) {
         call->id = call->due = 0;
         call->reply = {};
+        if (call->is_join()) call->target = nullptr;  // its rejoin may fail, which ends that room
         calls_.push_back(call);
       }
     }

@@ -2550,7 +2550,8 @@ export class Client extends Shares {
       for (const call of calls) {
         clearTimeout(call.timer);
         call.reply = undefined;
-        if (call.sends && !joins(call)) call.reject?.(new SessionOver("expired", error.reason, true));
+        if (joins(call)) call.target = undefined;  // its rejoin may fail, which ends that room
+        else if (call.sends) call.reject?.(new SessionOver("expired", error.reason, true));
       }
       // rejoins go ahead of the calls that carry over
       this.#waiting.unshift(...rooms.filter(room => room.message)

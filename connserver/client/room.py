@@ -295,11 +295,12 @@ class Room(Shares[S]):
             if not self.key:  # otherwise the full state shows whether the room was recreated
                 self.stream.last = -1
 
-    def _rejoin_failed(self, error: ClientError) -> None:
-        """Report that rejoining after a new login has failed."""
+    def _rejoin_failed(self, error: ClientError, *, is_awaited: bool) -> None:
+        """Report that rejoining after a new login has failed. `is_awaited`: a join will try again."""
         self._join_request = None
         self._start_seq = LARGEST_INTEGER
-        self.stream.put(RoomLost(self.name, error))
+        if self._was_returned or not is_awaited:  # otherwise, that join would return a lost room
+            self.stream.put(RoomLost(self.name, error))
 
     def _end(self, reason: str) -> None:
         """End the membership and its event stream."""

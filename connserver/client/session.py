@@ -229,7 +229,9 @@ class Session:
             call_error = error.about_call(sent=call.sends > 0) if isinstance(error, SessionOver) else error
             self.out.append(Answered(call.ticket, call_error))
         elif isinstance(error, ClientError) and call.room in self.rooms:
-            self.rooms[call.room]._rejoin_failed(error)
+            room = self.rooms[call.room]
+            is_awaited = any(other.joins and other.found is room for other in self.calls)
+            room._rejoin_failed(error, is_awaited=is_awaited)
 
     # --- rooms ----------------------------------------------------------------------------------------------
 

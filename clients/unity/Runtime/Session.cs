@@ -95,6 +95,8 @@ namespace ConnServer
             }
             foreach (var call in unanswered)
             {
+                if (call.IsJoin)
+                    call.Target = null;  // its rejoin may fail, which ends that room
                 if (call.Sends > 0 && !call.IsJoin)
                     Fail(call, new SessionOver("expired", reason));
                 else if (!call.IsOwn)

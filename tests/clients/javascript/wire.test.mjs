@@ -83,6 +83,23 @@ test("a match that has just ended unseen is returned once", async context => {
   assert.equal(client.room("duel:late").gone, undefined);
 });
 
+test("a join that outlives its session and a failed rejoin returns a live room", async context => {
+  const { client, sent, receive, shared, cut, close } = await connect({}, { loginAgain: true });
+  context.after(close);
+  async function answer(fields) {
+    await settle();
+    receive({ msg: "room.join", id: sent.findLast(message => message.msg === "room.join").id, ...fields });
+  }
+  const joined = { status: 0, room: ROOM, seq: 0, key: "ann" };
+  const joining = client.join(ROOM);
+  await answer(joined);
+  await cut({ isExpired: true });
+  await answer({ status: 1, error: "refused" });
+  await answer(joined);
+  shared({ all: true, set: { score: 1 } });
+  assert.equal((await Promise.race([joining, settle()]))?.shared.score, 1);
+});
+
 test("a burst of short messages is padded once, and only after a recent input", async context => {
   const { client, room, sent } = await enter(context, {}, { wake_bytes: 512 });
   async function paddings(...texts) {

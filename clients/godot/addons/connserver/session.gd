@@ -99,6 +99,8 @@ func expired(reason: String) -> void:
 			again.is_own = true
 			calls.all.append(again)
 	for call in unanswered:
+		if call.is_join():
+			call.target = null  # its rejoin may fail, which ends that room
 		if call.sends and not call.is_join():
 			finish(call, ConnServerReply.failed("session_expired", reason))
 		elif not call.is_own:

@@ -438,6 +438,24 @@ def test_a_room_that_cannot_be_rejoined_is_reported() -> None:
     assert isinstance(effect, RoomLost)
 
 
+def test_a_failed_rejoin_is_not_reported_to_the_join_that_follows_it() -> None:
+    story = Story(login_again=True)
+    story.enter()
+    ticket = story.call("room.join", room="duel:1")
+    joined = {"msg": "room.join", "status": 0, "room": "duel:1", "seq": 0, "key": "bob"}
+    story.hear({**joined, "id": story.said()[-1]["id"]})
+    story.lose()
+    story.wait()
+    story.take(story.machine.opened(story.attempt, story.now))
+    story.hear({"msg": "session.resume", "status": 1, "error": "session_expired"})
+    story.hear({"msg": "login", "status": 0, "resume": "t9"})
+    rejoin = story.said()[-1]
+    assert story.hear({"msg": "room.join", "id": rejoin["id"], "status": 1, "error": "refused"}) == []
+    story.hear({**joined, "id": story.said()[-1]["id"]})
+    (answer,) = story.hear({"msg": "room.shared", "room": "duel:1", "seq": 0, "all": True})
+    assert answer.ticket == ticket
+
+
 @pytest.mark.parametrize(("code", "error"), [(4002, SessionReplaced), (4003, SessionKicked)])
 @pytest.mark.parametrize("is_websocket", [True, False])
 def test_close_codes_that_end_the_client(story: Story, code: int, error: type, is_websocket: bool) -> None:
