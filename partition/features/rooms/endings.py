@@ -148,7 +148,7 @@ class Endings:
         """Send the last state to viewers that are about to be removed, and keep it for them."""
         if room.watched:
             return  # it has no events, and its watchers may not be allowed to see the present state
-        self._states.flush(room, viewers)
+        self._states.flush(room, is_last=len(viewers) == len(room.viewers))
         core = self._core
         clients = [viewer for viewer in viewers if BOT_ROLE not in viewer.roles]
         if not clients or core.dispatcher.level < FeatureLevel.DEPARTURES:

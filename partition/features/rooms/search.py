@@ -178,7 +178,7 @@ def continue_search(router: CallRouter, join: Join, via: tuple[int, ...] = ()) -
         join = msgspec.structs.replace(join, refused=[*join.refused, join.room])
     if join.present:
         room, *present = join.present
-        target = named_id("room", room)
+        target: int = named_id("room", room)
         operation: Join | Find = msgspec.structs.replace(join, room=room, present=present, create=False)
     else:
         target = join.search

@@ -227,22 +227,17 @@ class RoomStates:
                 self._turn.end_if_large()
                 self._publish_fast(room, updates, time)
 
-    def flush(self, room: Room, leaving: list[Viewer]) -> None:
-        """Bring viewers that are about to be removed up to date."""
+    def flush(self, room: Room, *, is_last: bool) -> None:
+        """Send all of a room's changes now, because viewers are about to be removed: all if `is_last`."""
         self._turn.send_postponed()
         if room.object not in self._store.changed_fast:
             return
         updates = self._updates(room)
         if updates is None:
             return
-        is_first_at_this_instant = updates.claim_extra(self._turn.now)
-        if is_first_at_this_instant or len(leaving) == len(room.viewers):
+        has_claim = updates.claim_extra(self._turn.now)
+        if has_claim or is_last:
             self._publish_fast(room, updates, self._turn.now)
-            return
-        # If `on_leave` changes fast fields, each removal from a crowd would send an update to all the others.
-        full_states: FullStates = {}
-        for viewer in leaving:
-            self.send_full_state(room, viewer, full_states)
 
     def _publish_fast(self, room: Room, updates: Updates, time: float) -> None:
         """Send what has changed in a room's fast fields, views and acknowledgements."""

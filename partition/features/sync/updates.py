@@ -29,6 +29,9 @@ SLOT_TOLERANCE: Final = 0.02
 STALE_SLOTS: Final = 2
 """A room that has not ticked for this many slots publishes without waiting for its tick."""
 
+MAX_EXTRA_UPDATES: Final = 8
+"""Updates that removals can cause at one instant. Each member of a crowd would otherwise cause one."""
+
 
 def slot_at(now: float, send_hz: float) -> int:
     """The number of the slot that contains this time."""
@@ -40,6 +43,7 @@ class Updates:
 
     __slots__ = (
         "_extra_at",
+        "_extra_count",
         "_follows_ticks",
         "_form",
         "_has_claim",
@@ -70,6 +74,8 @@ class Updates:
         """The time of the last tick after which the room had changes to send."""
         self._extra_at = -inf
         """The time of the last update outside the schedule."""
+        self._extra_count = 0
+        """How many were asked for at that time."""
 
     # --- schedule ---
 
@@ -112,8 +118,9 @@ class Updates:
         return self._sent_at
 
     def claim_extra(self, now: float) -> bool:
-        """Claim an update outside the schedule. Returns False if this instant has already had one."""
-        if now == self._extra_at:
+        """Claim an update outside the schedule. Returns False if this instant has had too many."""
+        self._extra_count = self._extra_count + 1 if now == self._extra_at else 1
+        if self._extra_count > MAX_EXTRA_UPDATES:
             return False
         self._extra_at = now
         self._sent_at = now
