@@ -7,7 +7,7 @@ client has missed it, which is known from one of three facts:
 * the client lists the room in its resume;
 * the client resends its join.
 
-Invariant: each connection is sent the end of a membership at most once.
+Invariant: each connection is sent the end of a membership at most once, except by `_replay_for_join`.
 """
 
 from __future__ import annotations
