@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 
 import click
 
@@ -33,5 +34,15 @@ def ask_or_abort(question: str) -> None:
     """Ask a yes-or-no question at the terminal, and abort the command unless the answer is yes."""
     try:
         click.confirm(question, abort=True, err=True)
+    except click.Abort:
+        raise _Aborted from None
+
+
+def choose(question: str, candidates: Sequence[str]) -> int:
+    """List the candidates by number at the terminal, and return the index of the one that the user picks."""
+    for number, candidate in enumerate(candidates, 1):
+        click.echo(f"  {number}. {candidate}", err=True)
+    try:
+        return int(click.prompt(question, type=click.IntRange(1, len(candidates)), err=True)) - 1
     except click.Abort:
         raise _Aborted from None

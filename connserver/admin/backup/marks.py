@@ -6,10 +6,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import ceil
-from typing import Final
+from typing import Final, NamedTuple
 
 from connserver.admin.backup.directory import BackupDirectory
-from connserver.admin.backup.names import RESTORE
+from connserver.admin.backup.names import RESTORE, Mark, parse_name
+from connserver.admin.backup.names import MarkedChange as MarkedChange
+from connserver.admin.backup.targets import mark_name
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.admin.host.database import existing_database, is_running, require_current
@@ -24,6 +26,19 @@ CUT_TIMEOUT_MS: Final = 3_000
 """An update must work while the database is slow. Its mark then stands for the last regular step."""
 
 
+class Marked(NamedTuple):
+    """A mark's `name` for `restore --before`, which is "" without backups, and what went wrong, or ""."""
+
+    name: str = ""
+    problem: str = ""
+
+
+def mark_change(admin: Admin, change: MarkedChange, show: Callable[[str], None]) -> Marked:
+    """Save the restore point of a plugin change. Call this once, before its first group switches."""
+    is_urgent = change.action in ("rollback", "detach")
+    return _mark(admin, f"{change.action} {change.plugin}", show, is_urgent=is_urgent)
+
+
 def mark_restore_point(admin: Admin, label: str, progress: Progress) -> None:
     """Call `try_mark`, and report its problem."""
     if problem := try_mark(admin, label, progress.show):
@@ -31,33 +46,45 @@ def mark_restore_point(admin: Admin, label: str, progress: Progress) -> None:
 
 
 def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool = False) -> str:
-    """Save the present state under a label, if the game has backups. Return what went wrong, or "".
+    """Save a restore point, and return what went wrong, or ""."""
+    return _mark(admin, label, show, is_urgent=is_urgent).problem
+
+
+def _mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool) -> Marked:
+    """Save the present state under a label, if the game has backups.
 
     Unless the operation `is_urgent`, this first waits until the archive has all that is acknowledged.
     """
     config = active_config(admin.config)
     if not config.backup.every_hours:
-        return ""
+        return Marked()
     cluster_id = stored_cluster_id(config)
     directory = BackupDirectory.of(config, cluster_id)
     try:
         if not cluster_id or not directory.path.is_dir():  # there is no backup to return to
-            return ""
+            return Marked()
         if config.backup.continuous and is_running(config):
             show("saving a restore point")
-            _cut(admin, directory, label, is_urgent=is_urgent)
+            position = _cut(admin, directory, label, is_urgent=is_urgent)
         else:
-            directory.write_mark(_position(time.time()), label)
+            position = _position(time.time())
+        return Marked(_write(directory, position, label))
     except (ConnServerError, OSError) as error:
+        problem = f"the restore point before this change lacks the latest data: {str(error).rstrip('.')}"
         with suppress(OSError):
-            directory.write_mark(_position(time.time()), label)
-        return f"the restore point before this change lacks the latest data: {str(error).rstrip('.')}"
+            return Marked(_write(directory, _position(time.time()), label), problem)
+        return Marked(problem=problem)
     finally:
         show("")
-    return ""
 
 
-def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: bool) -> None:
+def _write(directory: BackupDirectory, position: int, label: str) -> str:
+    mark = parse_name(directory.write_mark(position, label))
+    assert isinstance(mark, Mark)
+    return mark_name(mark)
+
+
+def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: bool) -> int:
     from connserver.admin.backup.increments import last_position, write_step
     from connserver.admin.backup.write import wait_until_archived
     from connserver.storage.connection import Bounds
@@ -67,7 +94,8 @@ def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: boo
     with existing_database(admin.config) as dsn:
         if not is_urgent:
             wait_until_archived(admin, dsn, ARCHIVE_TIMEOUT_S)
-        write_step(dsn, directory, last_position(directory), force=True, label=label, bounds=bounds)
+        step = write_step(dsn, directory, last_position(directory), force=True, label=label, bounds=bounds)
+    return step.position.ms
 
 
 def mark_replaced(config: ClusterConfig, cluster_id: str, time: float) -> None:

@@ -18,7 +18,7 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 ID_CHARS: Final = 8
@@ -74,6 +74,17 @@ class Base(Entry):
     first: int
     last: int
     full: str
+
+
+class MarkedChange(NamedTuple):
+    """A plugin's change from the version `was` to `now`. An attach has "" before it, and a detach after."""
+
+    action: str
+    plugin: str
+    was: str
+    was_digest: str
+    now: str
+    digest: str
 
 
 @dataclass(frozen=True, slots=True)
