@@ -289,6 +289,17 @@ class DeliversAgain(PluginLoadError, ClusterError):
     code = "delivers_again"
 
 
+class StalePlan(ClusterError):
+    """The cluster is no longer the one that a command has planned for. The request has changed nothing."""
+
+    code = "stale_plan"
+
+    @classmethod
+    def because(cls, change: str) -> StalePlan:
+        """Return the error for a change such as "a group was split"."""
+        return cls(f"{change} after this command had made its plan; run the command again")
+
+
 class OutcomeUnknown(ClusterError):
     """The request may or may not have been executed. The message contains OUTCOME_UNKNOWN."""
 

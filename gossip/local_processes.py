@@ -15,6 +15,7 @@ from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.admin_api.base import Request, RunsOn
 from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.topology import HandOff
 from connserver.cluster.messages import (
     AdminReply,
@@ -66,6 +67,7 @@ class LocalProcesses:
         logs: Logs,
         routes: Callable[[], Routes],
         cluster: Callable[[], ClusterState],
+        stamp: Callable[[], Stamp],
         handlers: Handlers[[float]],
         clock: Callable[[], ClockReading | None],
         crashes: Iterable[WorkerCrash] = (),
@@ -79,7 +81,7 @@ class LocalProcesses:
         self._routes = routes
         self._cluster = cluster
         self._requests = AdminRequests(
-            identity.node, lambda: cluster().groups, lambda: routes().entries, handlers
+            identity.node, lambda: cluster().groups, lambda: routes().entries, stamp, handlers
         )
         self._effects: list[NodeEffect] = []
         self._urgency = Urgency.NONE

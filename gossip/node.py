@@ -122,6 +122,7 @@ class GossipNode:
         self.admin_answers = AdminAnswers(
             self._view.cluster_state(()),
             operations=lambda: self._operations.describe(),
+            settings_number=lambda: self.settings.tracker.in_force.number,
             wall_ms=startup.wall_ms,
             now=now,
         )
@@ -143,6 +144,7 @@ class GossipNode:
             logs,
             lambda: self.admin_answers.routes,
             lambda: self.admin_answers.cluster,
+            self.admin_answers.stamp,
             self.admin_handlers,
             self.clocks.read,
             startup.crashes,

@@ -18,10 +18,11 @@ from msgspec.structs import replace
 
 from connserver import system
 from connserver.admin.operator_log import OperatorLog
-from connserver.admin.polling import Clock, attempts
+from connserver.admin.polling import Clock, attempts, until
 from connserver.admin.restore.journal import has_journal
 from connserver.admin.roles import OPERATOR, Operator, login_name
-from connserver.cluster.admin_api.base import Page, Request, RunsOn
+from connserver.cluster.admin_api.base import Page, Request, RunsOn, to_document
+from connserver.cluster.admin_api.stamp import STAMP, Stamp
 from connserver.cluster.admin_api.status import ListRoutes, describe_operation
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import AdminReply, AdminRequest
@@ -33,6 +34,7 @@ from connserver.errors import (
     NotFound,
     OutcomeUnknown,
     Retryable,
+    StalePlan,
     StillChecking,
     Unsupported,
 )
@@ -53,6 +55,8 @@ CONNECT_TIMEOUT_S: Final = 1.0 if system.HAS_UNIX_SOCKETS else 5.0
 """Longer for a loopback port, whose handshake waits for a thread of the gossip process."""
 FAILOVER_TIMEOUT_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 0.1
+MAX_REPLANS: Final = 100
+"""Each needs another change of the cluster, such as one split of a `group grow`."""
 
 MIN_WIRE_INTEGER: Final = -(2**63)
 MAX_WIRE_INTEGER: Final = 2**64 - 1
@@ -60,7 +64,7 @@ MAX_WIRE_INTEGER: Final = 2**64 - 1
 
 _ERROR_TYPES: Final = {
     error.code: error
-    for error in (Retryable, StillChecking, OutcomeUnknown, NotFound, Unsupported, DeliversAgain)
+    for error in (Retryable, StalePlan, StillChecking, OutcomeUnknown, NotFound, Unsupported, DeliversAgain)
 }
 
 ResultT = TypeVar("ResultT")
@@ -76,6 +80,9 @@ class Admin:
     With `on_wait`, reads wait out a failover, and pass it a line for each new reason. The console and the
     background jobs leave it out, because they poll, and must keep reporting on the other groups.
     """
+
+    stamp: Stamp | None = None
+    """What requests are stamped with; see `with_stamp`."""
 
     def __init__(
         self,
@@ -111,11 +118,15 @@ class Admin:
         """Send a request and return its result.
 
         `timeout_s` overrides the timeout of its command, and such a request does not wait out a failover.
-        Raises `Retryable`, `OutcomeUnknown`, `NotFound`, `Unsupported`, or else a plain ClusterError.
+        Raises `Retryable`, `OutcomeUnknown`, `NotFound`, `Unsupported`, `StalePlan`, or a plain ClusterError.
         """
         command = request.command
         arguments = request.arguments()
         _check_encodable(arguments)
+        if self.stamp is not None and self.stamp.is_enforced:
+            arguments[STAMP] = to_document(self.stamp)
+        elif self.stamp is not None and command.mutates:  # release 0.8.0 would reject the argument
+            self.stamp.require_current(self.read_stamp(), uses_settings=command.uses_settings)
         send = partial(self.send, command.name, arguments, timeout_s or command.timeout_s)
         reads_primary = command.runs_on is RunsOn.PRIMARY and not command.mutates
         result = self.read(send) if reads_primary and timeout_s is None else send()
@@ -126,6 +137,41 @@ class Admin:
                 f"cannot read the cluster's reply to `{command.name}`: {error}; use the cs-cluster of the "
                 "version that the cluster runs"
             ) from None
+
+    def with_stamp(self, run: Callable[[], ResultT]) -> ResultT:
+        """Run a function that plans and then acts, and run it again if its plan has become stale.
+
+        Meanwhile `groups` is fixed, and any request can raise StalePlan. After a step that must not be
+        repeated, `run` must return or call `release_stamp`. A nested call joins the outer one.
+        """
+        if self.stamp is not None:
+            return run()
+        replans = 0
+        while True:
+            self.stamp = self.read_stamp()
+            try:
+                return run()
+            except StalePlan:
+                replans += 1
+                if self.stamp is None or replans > MAX_REPLANS:
+                    raise
+                # A worker knows of its split before the routing table does.
+                if not until(self.clock, lambda: self.read_stamp() != self.stamp, FAILOVER_TIMEOUT_S):
+                    raise
+            finally:
+                self.release_stamp()
+
+    def release_stamp(self) -> None:
+        """Note that the plan has taken effect. Later requests have no stamp, and nothing is run again."""
+        self.stamp = None
+
+    def read_stamp(self) -> Stamp:
+        """Return the cluster's present stamp. No group needs to be served for that."""
+        request = ListRoutes()
+        table = request.parse_result(self.send(request.command.name, {}, request.command.timeout_s))
+        routes = sorted(table.routes, key=lambda route: route.group)
+        firsts = tuple(route.first_partition for route in routes)
+        return table.stamp or Stamp(firsts=firsts, era=max(route.era for route in routes))
 
     def read(self, attempt: Callable[[], ResultT]) -> ResultT:
         """Run a function that changes nothing. With `on_wait`, repeat it while a group has no primary.
@@ -164,19 +210,20 @@ class Admin:
 
     @property
     def groups(self) -> Groups:
-        """The partition groups that the cluster has now."""
-        routes = sorted(self.call(ListRoutes()).routes, key=lambda route: route.group)
-        return Groups(tuple(route.first_partition for route in routes))
+        """The partition groups that the cluster has now, or had when `stamp` was read."""
+        return Groups((self.stamp or self.read_stamp()).firsts)
 
     def group_of(self, kind: str, name: str) -> int:
         """Return the group that owns a named object, such as a "user"."""
         return self.groups.of(named_id(kind, name))
 
     def retrying(self) -> Admin:
-        """Open a second connection for the same operator, as a `RetryingAdmin`."""
-        return RetryingAdmin(
+        """Open a second connection for the same operator and stamp, as a `RetryingAdmin`."""
+        second = RetryingAdmin(
             self.config, self.locations, self.operator, clock=self.clock, on_wait=self._on_wait
         )
+        second.stamp = self.stamp
+        return second
 
     def on_node(self, node: str) -> Admin:
         """Open a second connection for the same operator, to the gossip process of one local node."""
@@ -213,8 +260,8 @@ class RetryingAdmin(Admin):
         for _ in attempts(self.clock, FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S):
             try:
                 return super().send(command, arguments, timeout_s)
-            except NotFound:
-                raise  # the primary has answered, so waiting for a failover does not help
+            except (NotFound, StalePlan):
+                raise  # the cluster has answered, so waiting for a failover does not help
             except ClusterError as error:
                 last_error = error
             self._report_wait(last_error, reported)

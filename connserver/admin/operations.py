@@ -40,6 +40,7 @@ Group: TypeAlias = Annotated[int, Meta(ge=0)]
 Seconds: TypeAlias = Annotated[float, Meta(gt=0)]
 
 P = ParamSpec("P")
+PlanT = TypeVar("PlanT")
 ResultT = TypeVar("ResultT", covariant=True)
 
 
@@ -68,6 +69,20 @@ class Progress(Protocol):
 
 def ignore(value: object) -> None:
     """Do nothing. This is the default of optional callbacks."""
+
+
+def ask_once(
+    approve: Callable[[PlanT], None], key: Callable[[PlanT], object] = lambda plan: plan
+) -> Callable[[PlanT], None]:
+    """Wrap `approve` for `Admin.with_stamp`: it is called again only for a plan with a different `key`."""
+    approved: list[object] = []
+
+    def approve_if_different(plan: PlanT) -> None:
+        if approved != [key(plan)]:
+            approve(plan)
+            approved[:] = [key(plan)]
+
+    return approve_if_different
 
 
 @dataclass(frozen=True)

@@ -370,7 +370,7 @@ def list_groups_command(context: click.Context, as_json: bool) -> None:
     with admin(context) as cluster:
         routing_table = cluster.call(ListRoutes())
     if as_json:
-        print_json(routing_table)
+        print_json({"routes": routing_table.routes, "version": routing_table.version})
         return
     columns: list[Column[Route]] = [
         ("group", lambda route: route.group),

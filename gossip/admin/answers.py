@@ -11,8 +11,10 @@ from math import inf
 
 from connserver.cluster.admin_api.base import Handler
 from connserver.cluster.admin_api.plugins import ListPlugins
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.status import Alert as AlertStatus
 from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusSummary, ListRoutes, Status
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AlertRecord, OperationRecord, Routes
 from connserver.cluster.outage import GAME_DOWN, find_outage
 from connserver.cluster.states import LIVING
@@ -38,11 +40,13 @@ class AdminAnswers:
         cluster: ClusterState,
         *,
         operations: Callable[[], Sequence[OperationRecord]],
+        settings_number: Callable[[], int],
         wall_ms: Callable[[], int],
         now: float,
     ) -> None:
         self.cluster = cluster
         self._operations = operations
+        self._settings_number = settings_number
         self.routes = Routes(cluster.digest, cluster.node, 1, table(cluster))
         self._own_alerts, self._cluster_alerts = ActiveAlerts(), ActiveAlerts()
         self._is_cluster_changed = True
@@ -117,12 +121,23 @@ class AdminAnswers:
         return [
             GetStatus.handled_by(lambda request, now: self.status(now)),
             GetStatusSummary.handled_by(lambda request, now: status.summarize(self.status(now))),
-            ListRoutes.handled_by(lambda request, now: status.all_routes(self.routes)),
+            ListRoutes.handled_by(lambda request, now: status.all_routes(self.routes, self.stamp())),
             FindRoute.handled_by(
                 lambda request, now: status.route(self.cluster, self.routes.entries, request.target)
             ),
             ListPlugins.handled_by(lambda request, now: status.plugins(self.cluster, self.routes.entries)),
         ]
+
+    def stamp(self) -> Stamp:
+        """Return the stamp of a plan that is made now."""
+        cluster = self.cluster
+        return Stamp(
+            firsts=cluster.groups.firsts,
+            cluster_id=cluster.placement.cluster_id if cluster.placement else "",
+            era=max(route.era for route in self.routes.entries),
+            settings=self._settings_number(),
+            is_enforced=cluster.level >= FeatureLevel.DEPARTURES,
+        )
 
     def status(self, now: float) -> Status:
         """Return the full status, with up-to-date alerts."""

@@ -17,7 +17,9 @@ from connserver.cluster.admin_api.server import (
     find_command,
     parse_argument,
     parse_request,
+    parse_stamp,
 )
+from connserver.cluster.admin_api.stamp import STAMP, Stamp
 from connserver.cluster.messages import RouteEntry
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.protocol.ids import Groups, parse_oid
@@ -35,7 +37,7 @@ _OBJECT_COMMANDS: Final = {each.command for each in (GetObject, ListObjects, Put
 class AdminRequests:
     """The admin requests that reach the gossip process of `node`.
 
-    `groups()` and `routes()` return the current partition groups and routing table. Each of the `handlers`
+    `groups()`, `routes()` and `stamp()` describe the cluster as it is now. Each of the `handlers`
     receives its request and the current time.
     """
 
@@ -44,11 +46,13 @@ class AdminRequests:
         node: str,
         groups: Callable[[], Groups],
         routes: Callable[[], Sequence[RouteEntry]],
+        stamp: Callable[[], Stamp],
         handlers: Handlers[[float]],
     ) -> None:
         self._node = node
         self._groups = groups
         self._routes = routes
+        self._stamp = stamp
         self._handlers = handlers
         self._pending = PendingRequests()
         self._objects_placed = 0
@@ -114,6 +118,8 @@ class AdminRequests:
     # --- routing ---
 
     def _route(self, origin: Origin, command: Command, arguments: Arguments, now: float) -> AdminOutcome:
+        if (stamp := parse_stamp(arguments)) is not None:
+            stamp.require_current(self._stamp(), uses_settings=command.uses_settings)
         # Worker commands keep their arguments unchanged: the worker checks them, and may know newer ones.
         match command.runs_on:
             case RunsOn.GOSSIP:
@@ -164,7 +170,8 @@ class AdminRequests:
             case _:
                 assert isinstance(request, GetObject | PutObject | DeleteObject)
                 group = groups.of(parse_oid(request.oid))
-        return self._to_primary(origin, group, command, request.arguments(), now)
+        stamp = {STAMP: arguments[STAMP]} if STAMP in arguments else {}
+        return self._to_primary(origin, group, command, request.arguments() | stamp, now)
 
     def _request_objects(self, origin: Origin, listing: ObjectListing, now: float) -> ToWorker:
         request = listing.next_request()

@@ -8,6 +8,7 @@ from typing import Final, cast
 
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.status import (
     Alert,
     GatewayStatus,
@@ -100,10 +101,10 @@ def summarize(full: Status) -> StatusSummary:
     return convert(to_document(full), StatusSummary)
 
 
-def all_routes(routes: Routes) -> RoutingTable:
+def all_routes(routes: Routes, stamp: Stamp) -> RoutingTable:
     """Build the result of `routes`. A `Route` has the same fields as a `RouteEntry`."""
     return RoutingTable(
-        routes=convert(routes.entries, list[Route], from_attributes=True), version=routes.version
+        routes=convert(routes.entries, list[Route], from_attributes=True), version=routes.version, stamp=stamp
     )
 
 

@@ -11,6 +11,7 @@ from msgspec import to_builtins
 from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.roles import OPERATOR, Operator
 from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.config import ClusterConfig, LocalConfig, Locations
 from tests.support import shared
 
@@ -56,6 +57,10 @@ class FakeAdmin(Admin):
 
     def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
         return to_builtins(self.answer(command, arguments), builtin_types=(bytes,))
+
+    def read_stamp(self) -> Stamp:
+        has_own_groups = type(self).groups is not Admin.groups
+        return Stamp(firsts=self.groups.firsts) if has_own_groups else super().read_stamp()
 
     def retrying(self) -> Admin:
         return self

@@ -110,6 +110,8 @@ class Command:
     timeout_s: float = REPLY_TIMEOUT_S
     flag: str = ""
     """If two requests share a name, one of them is selected by sending this argument as true."""
+    uses_settings: bool = False
+    """Whether new settings make its stamp stale. No urgent command sets this, so `apply` delays none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from connserver.cluster.admin_api import (
     worlds,
 )
 from connserver.cluster.admin_api.base import Command, Handler, Request, RunsOn
+from connserver.cluster.admin_api.stamp import STAMP, Stamp
 from connserver.errors import Unsupported
 
 P = ParamSpec("P")
@@ -90,7 +91,7 @@ def parse_request(
     fields = _fields_of(request_type)
 
     names = {field.encode_name for field in fields} | ({flag} if flag else set())
-    if not ignore_unknown and (unknown := sorted(arguments.keys() - names)):
+    if not ignore_unknown and (unknown := sorted(arguments.keys() - names - {STAMP})):
         takes = ", ".join(sorted(names)) or "no arguments"
         raise Unsupported(f"unknown argument {unknown[0][:60]!r}; this command takes {takes}")
 
@@ -102,6 +103,15 @@ def parse_request(
         if field.required or arguments.get(field.encode_name) is not None
     }
     return request_type(**values)
+
+
+def parse_stamp(arguments: Arguments) -> Stamp | None:
+    """Return the stamp of a request, if it has one. Raises ValueError if it is invalid."""
+    if STAMP not in arguments:
+        return None
+    stamp = parse_argument(STAMP, arguments[STAMP], Stamp)
+    assert isinstance(stamp, Stamp)
+    return stamp
 
 
 def parse_argument(name: str, value: object, annotation: object) -> object:

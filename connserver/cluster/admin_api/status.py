@@ -19,6 +19,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage
 from connserver.cluster.messages import NotifierReport, OperationRecord
@@ -320,6 +321,7 @@ class RoutingTable(AdminRecord):
 
     routes: list[Route]
     version: int
+    stamp: Stamp | None = None
 
 
 class ListRoutes(Request[RoutingTable]):

@@ -60,7 +60,7 @@ class PrepareGroup(Request[Empty]):
 class ReserveSplit(Request[Empty]):
     """Reserve the number of the new group in group 0, so that two splits cannot take the same one."""
 
-    command = Command("worker.reserve", RunsOn.PRIMARY, mutates=True)
+    command = Command("worker.reserve", RunsOn.PRIMARY, mutates=True, uses_settings=True)
     group: int
     firsts: list[int]
 
@@ -118,7 +118,7 @@ class SettingsAccepted(AdminRecord):
 class ProposeSettings(Request[SettingsAccepted]):
     """Activate the settings `text` in place of those with this `number`."""
 
-    command = Command("settings.propose", RunsOn.GOSSIP, mutates=True)
+    command = Command("settings.propose", RunsOn.GOSSIP, mutates=True, uses_settings=True)
     text: str
     number: Number
 

@@ -1,4 +1,4 @@
-"""Refuses a command about an object of another group.
+"""Refuses a command whose sender does not know that this group has split.
 
 Commands follow the routing table, which lists a new group only some time after its split. Meanwhile, the
 former group would report the moved objects as missing, or create copies that their owner never sees.
@@ -8,15 +8,23 @@ from __future__ import annotations
 
 from connserver.cluster.admin_api import ledger, objects, players
 from connserver.cluster.admin_api.base import Request
+from connserver.cluster.admin_api.server import Arguments, parse_stamp
 from connserver.cluster.admin_api.worlds import LocateBodies
-from connserver.errors import TRY_AGAIN, Retryable
+from connserver.errors import TRY_AGAIN, Retryable, StalePlan
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.watch_rooms import room_id
 from partition.group import Group
 
 
+def require_stamp(arguments: Arguments, group: Group) -> None:
+    """Raise StalePlan if the group has split since a request's stamp. Gossip has checked the rest of it."""
+    stamp = parse_stamp(arguments)
+    if stamp is not None and group.splitter.refuses(len(stamp.firsts)):
+        raise StalePlan.because(f"group {group.group} was split")
+
+
 def require_ownership(request: Request[object], group: Group) -> None:
-    """Raise Retryable unless the group owns all objects that the request is addressed to."""
+    """Raise Retryable unless the group owns the addressed objects. This covers requests without a stamp."""
     for oid in _addressed_objects(request):
         if not group.router.is_local(oid):
             raise Retryable(

@@ -8,6 +8,7 @@ import pytest
 
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted, ReportSettingsFile
 from connserver.cluster.messages import RouteEntry
 from connserver.errors import ClusterError
@@ -39,7 +40,10 @@ class Story:
         handlers = Handlers(
             ReportSettingsFile.handled_by(self._read_file), HandOff.handled_by(self._hand_off)
         )
-        self.machine = AdminRequests("n1", lambda: even_groups(GROUPS), lambda: self.routes, handlers)
+        self.stamp = Stamp(firsts=even_groups(GROUPS).firsts, cluster_id="a", era=1, settings=1)
+        self.machine = AdminRequests(
+            "n1", lambda: even_groups(GROUPS), lambda: self.routes, lambda: self.stamp, handlers
+        )
 
     def _read_file(self, request: ReportSettingsFile, now: float) -> Empty:
         if not request.text:
