@@ -32,6 +32,7 @@ from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin, packages_of
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.kept_speeds import speed_warnings
+from partition.versions.compatibility.sampling import Depth
 from partition.versions.compatibility.scan import Item, Scan, ScanResult, Scope
 from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.impact.outline import Outline, outline_of
@@ -72,6 +73,7 @@ class Load(Struct, frozen=True, tag=True):
     budget: MemoryBudget | None = None
     can_revert: bool = False
     is_rollback: bool = False
+    depth: Depth = Depth.FULL
 
 
 class Test(Struct, frozen=True, tag=True):
@@ -164,7 +166,15 @@ class Checker:
             table.require_login()
         stored = request.stored
         stored.refuse_changed_options(table)
-        self._scan = Scan(request.old, table, stored.counts, request.changed, is_rollback=request.is_rollback)
+        self._scan = Scan(
+            request.old,
+            table,
+            stored.counts,
+            request.changed,
+            is_rollback=request.is_rollback,
+            depth=request.depth,
+            pending=stored.pending,
+        )
         rewritten = _rewritten_kinds(request, table)
         return Loaded(
             outline=outline_of(table, stored.entities),

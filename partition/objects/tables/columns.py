@@ -7,7 +7,8 @@ An idle one is *packed* into a single MessagePack map, which saves about 110 byt
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
+from math import ceil
 
 import msgspec
 from msgspec import Struct, field
@@ -64,6 +65,15 @@ class Column(Struct, eq=False):
         kind, schema = repeat(self.kind), repeat(self.schema)
         tables = map(rows_of, list(self.tables.values()))
         return chain.from_iterable(map(Image, rows, kind, schema, rows.values()) for rows in tables)
+
+    def sample(self, count: int) -> Iterator[Image]:
+        """Yield at most `count` evenly spaced images, without reading the other tables."""
+        partitions = sorted(self.tables)[:: ceil(len(self.tables) / count)]
+        per_table = count // len(partitions)
+        for partition in partitions:
+            rows = rows_of(self.tables[partition])
+            for oid in islice(rows, 0, None, ceil(len(rows) / per_table)):
+                yield Image(oid, self.kind, self.schema, rows[oid])
 
     def cut(self, partitions: range) -> Column:
         """Remove the tables outside these partitions, and return them as a new column."""

@@ -18,6 +18,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from heapq import nsmallest
 from itertools import chain, tee
+from math import ceil
 
 from msgspec.structs import replace
 
@@ -64,6 +65,19 @@ class ImageSnapshot:
     def where(self, includes: Callable[[str, int], bool]) -> ImageSnapshot:
         """Return only the images of some kinds and schemas."""
         return ImageSnapshot(column for column in self._columns if includes(column.kind, column.schema))
+
+    def by_schema(self) -> dict[tuple[str, int], ImageSnapshot]:
+        """Split the images by kind and schema."""
+        parts: dict[tuple[str, int], ImageSnapshot] = {}
+        for column in self._columns:
+            parts.setdefault((column.kind, column.schema), ImageSnapshot())._columns.append(column)
+        return parts
+
+    def sample(self, count: int) -> Iterator[Image]:
+        """Yield about `count` images, to which each block contributes its share."""
+        total = len(self)
+        for column in self._columns:
+            yield from column.sample(ceil(count * column.count / total))
 
     def __len__(self) -> int:
         return sum(column.count for column in self._columns)

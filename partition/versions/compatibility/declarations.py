@@ -109,6 +109,20 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
         added = set(self.conversions) - {*old.conversions, *old.undone_conversions}
         return sorted(undone.intersection(member for member, _ in added))
 
+    def is_unchanged(self, now: Declared, was: Declared, old: Declarations) -> bool:
+        """Whether a kind or handler is known to have the types and migrations that it had in `old`."""
+        history = {"retired": was.retired, "retired_defaults": was.retired_defaults}
+        # These two also cover rolled-back schemas, which are forgotten once they have no objects.
+        schemas = {"identities": was.identities, "readable_schemas": was.readable_schemas}
+        if replace(now, **history, **schemas) != was:
+            return False
+        for schema, identity in now.identities.items():
+            if schema not in was.identities or not identity.is_same_as(was.identities[schema]):
+                return False
+        if not any(slot.conversions or slot.shape.has_migrations for slot in now.shape.slots.values()):
+            return True
+        return self.conversions == old.conversions and self.undone_conversions == old.undone_conversions
+
     def packed(self) -> bytes:
         """Return what a group remembers for later changes, or nothing if that is too large."""
         data = zlib.compress(pack_record(replace(self, sent={}, received={})))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -39,11 +39,15 @@ class Findings:
             self._examples.setdefault(key, detail)
             self._affected[key][format_oid(oid)] = None
 
-    def impacts(self) -> list[Impact]:
-        """Return what has been counted."""
+    def impacts(self, sampled: Container[str]) -> list[Impact]:
+        """Return what has been counted. The counts of the `sampled` nouns are lower bounds."""
         return [
             replace(
-                key, count=count, example=self._examples.get(key, ""), affected=tuple(self._affected[key])
+                key,
+                count=count,
+                is_partial=key.noun in sampled,
+                example=self._examples.get(key, ""),
+                affected=tuple(self._affected[key]),
             )
             for key, count in self._counts.items()
         ]

@@ -71,7 +71,7 @@ class KindScan:
         standards: Standards,
     ) -> None:
         self._kind = kind
-        self._noun = f"{kind.name} object"
+        self.noun = f"{kind.name} object"
         self._old = old
         self._differences = differences
         self._forms = forms
@@ -109,6 +109,27 @@ class KindScan:
             new.steps.get(to) != step for to, step in old.steps.items() if to <= kind.schema
         )
         self.outdated_schemas = [schema for schema in counts if self._may_migrate_otherwise(schema)]
+        self.is_sampled = False
+        """Set by the caller if it leaves out some of those objects."""
+
+    @property
+    def sees_all(self) -> bool:
+        """Whether every object of the kind is tested."""
+        return self.reads_all and not self.is_sampled
+
+    @property
+    def can_destroy(self) -> bool:
+        """Whether a stored value may be gone once its object is written.
+
+        An unreadable object is never written, an undeclared field stays, and a step down keeps a remainder.
+        """
+        if self._kind.schema > self._old.schema or self._drops:
+            return True
+        if not self._stored.isdisjoint(self._kind.transients):
+            return True
+        misread = {each.place for each in self._compared if each.effect is Effect.MISREADS}
+        retyped = {each.place for each in self._compared if each.effect is Effect.REJECTS}
+        return any(not (place.is_converted and place in retyped) for place in misread)
 
     def _endangers_transients(self) -> bool:
         transients = set(self._old.transients)
@@ -188,19 +209,19 @@ class KindScan:
         # By sentence, so that the object counts once for each.
         places = {sentence(each, "which changes {}"): each.place for each in changes}
         for text, place in places.items():
-            self._findings.add(text, self._noun, image.oid, f", in {dotted(place.old) or place.member}")
+            self._findings.add(text, self.noun, image.oid, f", in {dotted(place.old) or place.member}")
         return bool(changes)
 
     def _report_drops(self, image: Image, before: Any) -> None:
         drops = [each for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))]
         for change in {each.change for each in drops}:
-            self._findings.add(f"{change}, which deletes it from {{}}.", self._noun, image.oid, harms=False)
+            self._findings.add(f"{change}, which deletes it from {{}}.", self.noun, image.oid, harms=False)
 
     def _report_conflict(self, image: Image) -> bool:
         """Report a migration that is not the one which the object has had. Return whether that is a harm."""
         for conflict in self._conflicts:
             if image.schema >= conflict.schema:
-                self._findings.add(conflict.text, self._noun, image.oid, harms=conflict.harms, asks=True)
+                self._findings.add(conflict.text, self.noun, image.oid, harms=conflict.harms, asks=True)
                 if conflict.harms:
                     return True
         return False
@@ -217,7 +238,7 @@ class KindScan:
         harms = self._guards_dormant or self._has_edited_steps or has_retyped_migrations
         for name in differing_fields(self._kind, image, loaded, current):
             text = unmigrated_sentence(name, redefined)
-            self._findings.add(text, self._noun, image.oid, harms=harms, asks=True)
+            self._findings.add(text, self.noun, image.oid, harms=harms, asks=True)
 
     def _report_transients(self, live: LiveValues) -> None:
         """A snapshot can have the form of a rolled-back type, even if the values in memory no longer do."""
@@ -225,7 +246,7 @@ class KindScan:
         for field in self._kind.translated:
             if values.get(field.name):
                 text = unmigrated_sentence(field.name, self._standards.redefined)
-                self._findings.add(text, self._noun, live.image.oid)
+                self._findings.add(text, self.noun, live.image.oid)
 
     def _compare_defaults(self, current: Image, loaded: dict[str, Any]) -> None:
         if self._standards.is_rollback:
@@ -235,7 +256,7 @@ class KindScan:
         if self._kind.schema == self._old.schema and not self._former_defaults.have_changed:
             return
         for text in self._former_defaults.problems(current, loaded):
-            self._findings.add(text, self._noun, current.oid, harms=self._guards_dormant, asks=True)
+            self._findings.add(text, self.noun, current.oid, harms=self._guards_dormant, asks=True)
 
     def _before(self, image: Image) -> dict[str, Any]:
         """Return the fields in the running version's schema, or none if the new one cannot produce that."""
@@ -260,7 +281,7 @@ class KindScan:
             value = loaded.__dict__[str(name)]
             if field.violations and value != field.default and any(field.violations(value)):
                 text = f"The field {name} violates its new constraints in {{}}. Those values stay readable."
-                self._findings.add(text, self._noun, image.oid, harms=False)
+                self._findings.add(text, self.noun, image.oid, harms=False)
         return loaded.__dict__
 
     def _find_resets(self, image: Image, live: LiveValues | None) -> None:
@@ -282,7 +303,7 @@ class KindScan:
         elif any(repr(name) in reason or name not in kind.fields for name in self._sensitive):
             reason = "the value is not shown, because it may be sensitive"
         text = sentence(cause, "which makes {} unreadable") if cause else text
-        self._findings.add(text, self._noun, image.oid, f": {reason}")
+        self._findings.add(text, self.noun, image.oid, f": {reason}")
 
     def _removals(self) -> dict[str, Difference]:
         """Return the removals of stored fields and keys that no type migration covers, by path."""
@@ -307,7 +328,7 @@ class KindScan:
         if not self._old.is_running:
             paths.update(filter(self._can_become_invisible, self.invisible))
         for path in sorted(paths):
-            objects = self.invisible[path] if self.reads_all else None
+            objects = self.invisible[path] if self.sees_all else None
             if objects == 0:
                 continue
             if removal := removals.get(path):
@@ -350,7 +371,7 @@ class KindScan:
         nested = {path.rpartition(".")[2] for each in kind.fields.values() for path, _ in each.type.members}
         for path, name in last_step.moved.items():
             was_stored = path.partition(".")[0] in self._stored
-            is_hidden = any(each.rpartition(".")[2] == name for each in self.invisible)
+            is_hidden = self.is_sampled or any(each.rpartition(".")[2] == name for each in self.invisible)
             declared_names = nested if "." in path else set(kind.fields)
             if was_stored and is_hidden and name not in declared_names:
                 text = (

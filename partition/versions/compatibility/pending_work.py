@@ -131,6 +131,15 @@ class WorkScan:
         with_new_handlers = {new.handlers[name].plugin for name in new.handlers.keys() - running}
         attached = set(table.plugins) - set(old.plugins)
         self._rechecked = attached | (with_new_handlers & table.with_renames)
+        self.is_unchanged = not (self._removed or self._rechecked) and all(
+            new.is_unchanged(new.handlers[name], old.handlers[name], old) for name in self._differences
+        )
+
+    @property
+    def can_destroy(self) -> bool:
+        """Whether work may run with other values than it was given. Work that cannot run is only parked."""
+        effects = {each.effect for of_handler in self._differences.values() for each in of_handler}
+        return not effects.isdisjoint((*SILENT, Effect.CONVERTS, Effect.COLLIDES, Effect.DROPS))
 
     @property
     def is_needed(self) -> bool:

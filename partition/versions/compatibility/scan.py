@@ -24,6 +24,7 @@ from partition.versions.compatibility.findings import Findings
 from partition.versions.compatibility.objects import KindScan, Standards
 from partition.versions.compatibility.pending_work import NOUNS, OPERATIONS, WorkScan, records_in
 from partition.versions.compatibility.resets import LiveValues
+from partition.versions.compatibility.sampling import Depth, is_worth_sampling
 from partition.versions.compatibility.shapes import ANY, Shape, dotted
 from partition.versions.compatibility.without_edition import stops_removal_of_kind
 
@@ -46,11 +47,13 @@ class Scope(Struct, frozen=True):
     * `kinds`: the schemas to read of each kind, or None for all.
     * `with_transients`: the kinds whose items need `live`.
     * `with_current`: the kinds whose items need `current` or `arguments`.
+    * `sampled`: the kinds of which only a sample is read, which leaves out some objects.
     """
 
     kinds: dict[str, list[int] | None] = {}
     with_transients: frozenset[str] = frozenset()
     with_current: frozenset[str] = frozenset()
+    sampled: frozenset[str] = frozenset()
 
     def includes(self, kind: str, schema: int) -> bool:
         """Whether it has the objects of this kind and schema."""
@@ -84,7 +87,7 @@ class Scan:
     """Compares the plugins of `table` with the `old` ones, and tests the items of its `scope`.
 
     `counts` has a group's objects by kind and schema. `plugin` names the one that changes, or is "" for all.
-    Raises PluginLoadError if a schema has no migration.
+    For `pending`, see `StoredData`. Raises PluginLoadError if a schema has no migration.
     """
 
     def __init__(
@@ -95,6 +98,8 @@ class Scan:
         plugin: str = "",
         *,
         is_rollback: bool = False,
+        depth: Depth = Depth.FULL,
+        pending: Mapping[str, int] = {},
     ) -> None:
         table.refuse_schemas(_required_schemas(old, table, counts))
         self._is_rollback = is_rollback
@@ -115,7 +120,11 @@ class Scan:
         self._kinds = {name: self._scan_of(name, each) for name, each in self._comparison.kinds.items()}
         self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings)
         self._replaced = dict(self._replaced_kinds())
-        self.scope = self._scope()
+        scope = self._scope()
+        sampled = {*self._sampled_objects(scope, depth), *self._sampled_work(scope, depth, pending)}
+        self.scope = replace(scope, sampled=frozenset(sampled))
+        for name, scan in self._kinds.items():
+            scan.is_sampled = not sampled.isdisjoint(table.kinds.stored_as(table.kinds.by_name[name]))
 
     def _changing(self, old: Declarations) -> Declarations:
         """Return the declarations of the plugin that changes, and those of earlier versions."""
@@ -225,6 +234,35 @@ class Scan:
             kinds |= dict.fromkeys(NOUNS)
         return Scope(kinds, frozenset(with_transients), with_current=self._compared_forms())
 
+    def _allows_sample(self, name: str, depth: Depth) -> bool:
+        if name == USER and name not in self._kinds:
+            name = self._table.user_kind
+        if name not in self._kinds:  # it is removed, and its objects stay stored
+            return depth is Depth.SAMPLE
+        is_unchanged = self._new.is_unchanged(self._new.kinds[name], self._old.kinds[name], self._old)
+        return depth.allows_sample(is_unchanged=is_unchanged, can_destroy=self._kinds[name].can_destroy)
+
+    def _sampled_objects(self, scope: Scope, depth: Depth) -> Iterator[str]:
+        for name, by_schema in self._counts.items():
+            counts = (count for schema, count in by_schema.items() if scope.includes(name, schema))
+            if any(map(is_worth_sampling, counts)) and self._allows_sample(name, depth):
+                yield name
+
+    def _sampled_work(self, scope: Scope, depth: Depth, pending: Mapping[str, int]) -> set[str]:
+        if not depth.allows_sample(is_unchanged=self._work.is_unchanged, can_destroy=self._work.can_destroy):
+            return set()
+        sampled = {name for name in scope.kinds if is_worth_sampling(pending.get(name, 0))}
+        if all(self._allows_sample(name, depth) for name in self._kinds):
+            return sampled
+        return sampled - OPERATIONS.keys()  # they can carry objects
+
+    def _sampled_nouns(self) -> set[str]:
+        nouns = {scan.noun for scan in self._kinds.values() if scan.is_sampled}
+        nouns.update(NOUNS[name] for name in self.scope.sampled & NOUNS.keys())
+        if self.scope.sampled & self._replaced.keys():
+            nouns.add("object")
+        return nouns
+
     def _compared_forms(self) -> frozenset[str]:
         """Return the kinds whose dormant values must read as if the running version had rewritten them."""
         old, new = self._old, self._new
@@ -262,7 +300,7 @@ class Scan:
     def findings(self) -> ScanResult:
         """Return what the tested values have shown so far, without the rest of the result."""
         return ScanResult(
-            impacts=totals([*self._findings.impacts(), *self._displaced_users()]),
+            impacts=totals([*self._findings.impacts(self._sampled_nouns()), *self._displaced_users()]),
             resets=distinct(reset for scan in self._kinds.values() for reset in scan.resets.values()),
         )
 
@@ -379,7 +417,7 @@ class Scan:
     def _observed_retired(self, kind: str) -> dict[str, Shape] | None:
         """Return the invisible members of a kind's objects, or None if some objects were not read."""
         scan = self._kinds.get(kind)
-        has_read_all = scan is not None and scan.reads_all
+        has_read_all = scan is not None and scan.sees_all
         if self._count(kind) and not has_read_all:
             return None
         return dict.fromkeys(scan.invisible, ANY) if scan else {}

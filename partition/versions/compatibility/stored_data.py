@@ -17,6 +17,7 @@ from partition.versions.compatibility.fixed_options import (
 )
 from partition.versions.compatibility.kept_speeds import kept_speeds
 from partition.versions.compatibility.key_scopes import key_scopes_in_use, refuse_moved_routes
+from partition.versions.compatibility.pending_work import NOUNS
 
 
 class StoredData(Struct, frozen=True):
@@ -28,6 +29,7 @@ class StoredData(Struct, frozen=True):
     * `key_scopes`: the scopes under which responses to idempotency keys may be stored.
     * `entities`: a sample, for the spawn points of generated maps.
     * `speeds`: see `kept_speeds`.
+    * `pending`: the number of system objects of each kind that can hold pending work.
     """
 
     counts: Mapping[str, Mapping[int, int]]
@@ -36,6 +38,7 @@ class StoredData(Struct, frozen=True):
     key_scopes: Sequence[str] = ()
     entities: Sequence[Image] = ()
     speeds: Mapping[str, float] = {}
+    pending: Mapping[str, int] = {}
 
     def refuse_changed_options(self, new: PluginTable) -> None:
         """Raise PluginLoadError if `new` changes an option that objects depend on, or repeats payments."""
@@ -60,4 +63,5 @@ def stored_data(store: Store, plugins: PluginTable, *, remembered: FixedOptions,
         key_scopes=key_scopes_in_use(store, fixed),
         entities=entities,
         speeds=speeds,
+        pending={kind: store.count(kind) for kind in NOUNS},
     )

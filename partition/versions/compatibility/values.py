@@ -1,6 +1,7 @@
 """`GroupValues`: reads the items of a scan from a group that keeps serving.
 
-Invariant: every value that exists at the switch has been read, by `all` or else by a later `written`.
+Invariant: every value that exists at the switch has been read, by `all` or else by a later `written`. Of the
+kinds in `Scope.sampled`, that holds only for transient values and for what is written meanwhile.
 """
 
 from __future__ import annotations
@@ -23,9 +24,11 @@ from partition.objects.schema.conversion import image_in_schema
 from partition.objects.schema.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
+from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions.compatibility.declarations import stored_handlers
 from partition.versions.compatibility.pending_work import NOUNS, current_arguments, records_in
 from partition.versions.compatibility.resets import LiveValues
+from partition.versions.compatibility.sampling import draw
 from partition.versions.compatibility.scan import Item, Scope
 
 MAX_RECENT_MESSAGES: Final = 2_000
@@ -76,11 +79,35 @@ class GroupValues:
         self._scope = scope
         if not scope.kinds:
             return
-        snapshot = self.store.snapshot().where(scope.includes)
-        self.total = len(snapshot)
-        yield from map(self._item, snapshot)
+        snapshot = self.store.snapshot()
+        self.total, images = draw(snapshot.where(scope.includes), scope.sampled)
+        if kinds := scope.sampled & scope.with_transients:
+            images = self._with_live_objects(images, snapshot, kinds)
+        yield from map(self._item, images)
         yield from self._delivered_messages()
         yield from self._continuations()
+
+    def _with_live_objects(
+        self, images: Iterable[Image], snapshot: ImageSnapshot, kinds: frozenset[str]
+    ) -> Iterator[Image]:
+        """Extend a sample with all objects of these kinds that have transient values: a reset is final."""
+        unsaved = self._with_unsaved_transients()
+        tested = set()
+        for image in images:
+            if image.kind in kinds:
+                tested.add(image.oid)
+            yield image
+        saved = readable(snapshot.of_kind(TRANSIENT) + snapshot.of_kind(TRANSIENT_PART))
+        for oid in chain(unsaved, (fields["of"] for _, fields in saved)):
+            owner = self.store.image(oid)
+            if owner is not None and owner.kind in kinds and oid not in tested:
+                tested.add(oid)
+                yield owner
+
+    def _with_unsaved_transients(self) -> list[int]:
+        store = self.store
+        too_large = store.snapshots.too_large if store.snapshots else ()
+        return [*too_large, *chain.from_iterable(store.unsaved_transients.values())]
 
     def written(self) -> Iterator[Item]:
         """Yield the stored items that have changed since they were last read, until none is left."""
@@ -94,10 +121,8 @@ class GroupValues:
 
     def remaining(self) -> Iterator[Item]:
         """Like `written`, with the values that are only in memory. For the moment of the switch."""
-        store = self.store
         if self._scope.with_transients:
-            too_large = store.snapshots.too_large if store.snapshots else ()
-            self._written.update(too_large, *store.unsaved_transients.values())
+            self._written.update(self._with_unsaved_transients())
         return chain(self.written(), self._continuations())
 
     @property
