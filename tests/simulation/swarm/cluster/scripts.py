@@ -28,7 +28,8 @@ class Script:
         self._error: BaseException | None = None
         self._resumed = Semaphore(0)
         self._suspended = Semaphore(0)
-        Thread(target=self._run, args=[function], daemon=True).start()
+        self._thread = Thread(target=self._run, args=[function], daemon=True)
+        self._thread.start()
 
     def resume(self) -> None:
         self._resumed.release()
@@ -41,6 +42,10 @@ class Script:
         self._resumed.acquire()
         if self._is_cancelled:
             raise Cancelled
+
+    def join(self) -> None:
+        """Wait for the thread of a script that is done, so that the process can fork."""
+        self._thread.join()
 
     def cancel(self) -> None:
         self._is_cancelled = True

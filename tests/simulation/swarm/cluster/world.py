@@ -34,14 +34,14 @@ class FolderPlaces(SimulatedPlaces):
 
 class SwarmSettings(Settings):
     def __init__(self, world: SwarmWorld, folder: Path, has_history: bool) -> None:
-        super().__init__(world.random, world.plan.groups, (folder_of(world.plan.version),))
+        super().__init__(world.random, world.plan.groups, (world.game_folder(),))
         self.history_days = int(has_history)
         self.idle_s = 3.0
         options = super().options("", "n1", "")
         config = replace(
             options.config,
             nodes=tuple(NodeConfig(name=name) for name in world.nodes),
-            auth=replace(options.config.auth, provider="plugin"),
+            auth=replace(options.config.auth, provider=world.auth_provider),
             file=folder / "cluster.toml",
         )
         self._by_node = {}
@@ -59,6 +59,8 @@ class SwarmSettings(Settings):
 class SwarmWorld(WholeWorld):
     """`is_destroyed` says that it has ended with the loss of all logs."""
 
+    auth_provider = "plugin"
+
     def __init__(self, plan: Plan, folder: Path, *, has_history: bool, trace: bool) -> None:
         self.plan = plan
         self.started_at = START
@@ -69,6 +71,9 @@ class SwarmWorld(WholeWorld):
     @property
     def unix_time(self) -> float:
         return self.started_at + self.now
+
+    def game_folder(self) -> Path:
+        return folder_of(self.plan.version)
 
     def draw_alone(self, random: Random) -> bool:
         return self.plan.nodes == 1
