@@ -1,6 +1,6 @@
 """Runs pairs of operations: at each step of one, another begins, the command is killed or a primary crashes.
 
-    scripts/simulate --pairs                                    run the table
+    scripts/simulate --pairs                                    run the standard selection
     scripts/simulate --pairs 'reload/*/split0/*'                run all cases that match
     scripts/simulate --pairs reload/reload@1/kill --trace       repeat one case exactly
 
@@ -15,7 +15,7 @@ import subprocess
 import sys
 
 from tests.simulation.pairs.cases import Case, Outcome
-from tests.simulation.pairs.enumeration import Enumeration
+from tests.simulation.pairs.enumeration import Enumeration, Matching, Standard
 
 COMMAND = "scripts/simulate --pairs"
 
@@ -32,23 +32,23 @@ def main() -> int:
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--pairs", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("patterns", nargs="*", type=_pattern, default=[_pattern("*/*/*/*")], metavar="CASE")
+    parser.add_argument("selections", nargs="*", type=_pattern, metavar="CASE")
     parser.add_argument("--trace", action="store_true", help="print every event")
     return parser.parse_intermixed_args()
 
 
-def _pattern(text: str) -> Case:
+def _pattern(text: str) -> Matching:
     parts = text.split("/")
     if len(parts) not in (1, 3, 4):
         raise argparse.ArgumentTypeError(f"{text} does not have the form FIRST[/STEP/SECOND[/STEP]]")
-    return Case(*parts)
+    return Matching(Case(*parts))
 
 
 def _run_all(options: argparse.Namespace) -> int:
     count = 0
     failed = []
-    for pattern in options.patterns:
-        enumeration = Enumeration(pattern, trace=options.trace)
+    for selection in options.selections or [Standard()]:
+        enumeration = Enumeration(selection, trace=options.trace)
         count_before = count
         for case, outcome in enumeration.run():
             count += 1
@@ -56,7 +56,7 @@ def _run_all(options: argparse.Namespace) -> int:
             if outcome.error:
                 failed.append(case)
         if count == count_before:
-            sys.exit(f"no case matches {pattern}; put * in place of a part to see the names")
+            sys.exit(f"no case matches {selection.pattern}; put * in place of a part to see the names")
     print(f"{count} cases, {len(failed)} failed, {sum(os.times()[:4]):.0f} s of CPU")
     if failed:
         print(f"Repeat: {COMMAND} {failed[0]} --trace")

@@ -6,13 +6,17 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import NamedTuple
+from zlib import crc32
 
 from tests.simulation.pairs.cases import Case, Outcome
 from tests.simulation.pairs.cluster import Cluster, running_cluster
 from tests.simulation.pairs.faults import FAULTS
 from tests.simulation.pairs.forks import in_child
+from tests.simulation.pairs.operation import TOPOLOGY
 from tests.simulation.pairs.run import run_case
 from tests.simulation.pairs.table import OPERATIONS
+
+SAMPLE_ONE_IN = 7
 
 
 class Scene(NamedTuple):
@@ -39,21 +43,58 @@ def all_pairs() -> Iterator[Pair]:
         yield Pair(name, "")
         yield from (Pair(name, each) for each, fault in FAULTS.items() if fault.applies_to(first))
         for other, second in OPERATIONS.items():
-            if second.after in ("", first.after) or not first.after:
-                yield Pair(name, other)
+            if first.after and second.after not in ("", first.after):
+                continue  # they need different clusters
+            yield Pair(name, other)
+
+
+class Matching(NamedTuple):
+    """Selects the cases whose names match a pattern, part by part. `*` also matches a missing part."""
+
+    pattern: Case
+
+    def has_pair(self, pair: Pair) -> bool:
+        return fnmatchcase(pair.first, self.pattern.first) and fnmatchcase(pair.second, self.pattern.second)
+
+    def has_step(self, case: Case) -> bool:
+        return fnmatchcase(case.step, self.pattern.step)
+
+    def has_second_step(self, case: Case) -> bool:
+        return fnmatchcase(case.second_step, self.pattern.second_step)
+
+
+class Standard:
+    """Selects what fits into a few minutes: each step with each fault and each operation that concerns it.
+
+    It has only a fixed sample of the cases that hold both operations, and of the pairs on three nodes.
+    """
+
+    def has_pair(self, pair: Pair) -> bool:
+        if pair.second not in OPERATIONS:
+            return True
+        first = OPERATIONS[pair.first]
+        second = OPERATIONS[pair.second]
+        if second.after not in ("", first.after):
+            return False
+        return first.subject == second.subject or TOPOLOGY in (first.subject, second.subject)
+
+    def has_step(self, case: Case) -> bool:
+        is_cheap = Pair(case.first, case.second).scene.nodes == 1
+        return is_cheap or case.second in FAULTS or _is_sampled(case)
+
+    def has_second_step(self, case: Case) -> bool:
+        return not case.second_step or _is_sampled(case)
+
+
+def _is_sampled(case: Case) -> bool:
+    return crc32(str(case).encode()) % SAMPLE_ONE_IN == 0
 
 
 class Enumeration:
-    """The cases whose names match a pattern, part by part. A missing part matches only a missing one."""
-
-    def __init__(self, pattern: Case, *, trace: bool) -> None:
-        self._pattern = pattern
+    def __init__(self, selection: Matching | Standard, *, trace: bool) -> None:
+        self._selection = selection
         self._trace = trace
-        self.pairs = [
-            pair
-            for pair in all_pairs()
-            if fnmatchcase(pair.first, pattern.first) and fnmatchcase(pair.second, pattern.second)
-        ]
+        self.pairs = [pair for pair in all_pairs() if selection.has_pair(pair)]
         self.started_pairs = 0
 
     def run(self) -> Iterator[tuple[Case, Outcome]]:
@@ -71,16 +112,17 @@ class Enumeration:
                 yield Case(first), alone[first]
                 continue
             for step in alone[first].steps:
-                if fnmatchcase(step, self._pattern.step):
-                    yield from self._run_branches(cluster, Case(first, step, second))
+                case = Case(first, step, second)
+                if self._selection.has_step(case):
+                    yield from self._run_branches(cluster, case)
 
     def _run_branches(self, cluster: Cluster, case: Case) -> Iterator[tuple[Case, Outcome]]:
         outcome = _run(cluster, case)
-        if fnmatchcase("", self._pattern.second_step):
+        if self._selection.has_second_step(case):
             yield case, outcome
         for step in outcome.steps:
-            if fnmatchcase(step, self._pattern.second_step):
-                branch = case._replace(second_step=step)
+            branch = case._replace(second_step=step)
+            if self._selection.has_second_step(branch):
                 yield branch, _run(cluster, branch)
 
 

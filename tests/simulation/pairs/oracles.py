@@ -36,7 +36,13 @@ class Oracles:
                 self._rollbacks.check(command, self._changes_of(GAME))
         for subject in self._initial:
             self._check_values(subject)
-        self._check_open_changes()
+        self.check_open_changes()
+        self._check_closed_changes()
+
+    def check_open_changes(self) -> None:
+        """This rule also holds while commands are held."""
+        if any(self._cluster.is_mixed(plugin) for plugin in PLUGINS):
+            self._require_status(_has_open_change, "versions differ, and the status does not say so")
 
     def _changes_of(self, subject: str) -> list[Command]:
         return [command for command in self._commands if command.operation.subject == subject]
@@ -86,10 +92,8 @@ class Oracles:
                 allowed.add(promise.value)
         return allowed
 
-    def _check_open_changes(self) -> None:
-        if any(self._cluster.is_mixed(plugin) for plugin in PLUGINS):
-            self._require_status(_has_open_change, "versions differ, and the status does not say so")
-        elif not any(self._may_be_open(plugin) for plugin in PLUGINS):
+    def _check_closed_changes(self) -> None:
+        if not any(self._cluster.is_mixed(plugin) or self._may_be_open(plugin) for plugin in PLUGINS):
             self._require_status(lambda status: not _has_open_change(status), "a finished change stays open")
 
     def _may_be_open(self, plugin: str) -> bool:

@@ -118,6 +118,8 @@ class Run:
         has_stopped = self._wait_until_stopped(command, HOLD_TIMEOUT_S)
         if command.operation.is_rollback:
             require(has_stopped, "a rollback waits for another command")
+        if has_stopped and not command.operation.milestones:  # its workers would not wait for the check
+            self._oracles.check_open_changes()
 
     def _follow_with(self, name: str) -> None:
         command = self._start(name)
