@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from connserver.cli.confirmation import at_terminal, confirm
-from connserver.cli.host.moments import moment_options, refuse_empty
+from connserver.cli.host.moments import can_ask, moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import dry_run_option, yes_option
 
@@ -112,7 +112,7 @@ def deploy_command(
     with TerminalProgress() as progress, ExitStack() as stack:
         backup = None
         if source:
-            selection = Selection(source, at, before, cluster_id)
+            selection = Selection(source, at, before, cluster_id, can_ask())
             backup = stack.enter_context(backup_source(selection, cluster_file, progress, dry_run=dry_run))
         config = load_for_other_host(cluster_file)
         deployment = plan_machines(config, servers, backup, force=force, progress=progress)

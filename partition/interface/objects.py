@@ -24,7 +24,7 @@ __all__ = [
     "Masking",
     "StoredPlugin",
     "imported_code",
-    "plugin_versions",
+    "plugin_code",
     "read_fields",
     "running_plugins",
 ]
@@ -68,7 +68,7 @@ def imported_code(images: Iterable[Image]) -> list[Files]:
     return [unpack(code[digest]) for digest in dict.fromkeys(digests) if digest in code]
 
 
-def plugin_versions(kind: str, fields: dict[str, Any]) -> dict[str, str]:
-    """Return the version of each plugin if an object is a group's list of plugins, and otherwise nothing."""
+def plugin_code(kind: str, fields: dict[str, Any]) -> list[tuple[str, str, str]]:
+    """Return each plugin's name, version and digest if an object is a group's list of plugins."""
     plugins = PluginSet.of(fields).plugins if kind == PLUGIN_SET_KIND else ()
-    return {plugin.name: plugin.chosen.version for plugin in plugins}
+    return [(plugin.name, plugin.chosen.version, plugin.chosen.digest) for plugin in plugins]

@@ -284,7 +284,12 @@ def test_three_machines_are_restored_together(fleet: Fleet) -> None:
         fleet.boot(name)
     fleet.deploy("s1 s2 s3")
     fleet.edit("typo")
-    fleet.deploy("s2 s3 s1")
+    fleet.deploy("s2 s3 s1", status=130, interrupt_at="Publishing the web files")
+    listing = "cd /opt/*/game && cs-cluster backup list --json"
+    (mark,) = [mark for mark in json.loads(fleet.run("s2", listing))["marks"] if mark["code"]]
+    assert mark["label"] == "deploy"
+    wait_for("the mark on another machine", lambda: mark["code"] in fleet.run("s1", listing), 60)
+    fleet.deploy("s1 s2 s3")
     locally = "cd /opt/*/game && cs-cluster restore --before deploy --yes 2>&1"
     assert "USER@HOST" in fleet.run("s1", locally, status=1)
     assert "that of n3" in fleet.deploy("s1 s2", status=1, words="restore --before deploy")
@@ -303,6 +308,9 @@ def test_three_machines_are_restored_together(fleet: Fleet) -> None:
     fleet.edit("fixed")
     fleet.deploy("s1 s2 s3")
     assert fleet.versions == {"fixed"}
+    fleet.edit("typo")
+    fleet.deploy("s1 s2 s3")
+    assert "put earlier code back" in fleet.deploy("s1 s2 s3", status=1, words="restore --before update")
 
 
 @pytest.mark.integration

@@ -137,7 +137,7 @@ def test_an_idle_group_does_not_hold_back_the_snapshots_after_a_restore(archive)
 def test_a_mark_reaches_other_machines_and_stays_exact_when_its_steps_expire(archive):
     archive.cut(archive.n2)
     archive.take_full(archive.n1)
-    for label in ("", "reload my-game", "", ""):
+    for label in ("", "reload my-game\nreload~my-game~1~aa~2~bb", "", ""):
         archive.play()
         archive.cut(archive.n1, label=label)
     for steps in unmerged_hours(archive.n1.catalog(), max(archive.states) + 7_200):
@@ -146,6 +146,7 @@ def test_a_mark_reaches_other_machines_and_stays_exact_when_its_steps_expire(arc
     assert archive.restore(archive.n1) == max(archive.states)
     archive.cut(archive.n2)
     (mark,) = archive.n2.catalog().marks
+    assert mark.code == "my-game 1 (aa) -> 2 (bb)"
     assert mark.label == "reload my-game" and archive.restore(archive.n1, mark.time) == mark.time
 
 

@@ -50,7 +50,8 @@ class NamedBackups:
                 self.take_full()
         return self
 
-    def mark(self, label):
+    def mark(self, label, *changes):
+        self.names.update(self.series.change_name(self.now * 1000, each.encode()) for each in changes)
         self.names.add(self.series.mark_name(self.now * 1000, label))
         return self.now
 

@@ -11,14 +11,23 @@ import time as clock
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby
 from math import inf
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
-from connserver.admin.backup.names import ID_CHARS, RESTORE, Base, Entry, Full, Increment, parse_name
+from connserver.admin.backup.names import (
+    ID_CHARS,
+    RESTORE,
+    Base,
+    ChangeFile,
+    Entry,
+    Full,
+    Increment,
+    parse_name,
+)
 from connserver.admin.backup.names import Mark as Mark
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S
 from connserver.admin.backup.targets import format_time
@@ -73,7 +82,10 @@ class Catalog:
         self.entries = sorted(entries, key=attrgetter("time", "name"))
         self.fulls = [entry for entry in self.entries if isinstance(entry, Full)]
         self.bases = [entry for entry in self.entries if isinstance(entry, Base)]
-        self.marks = [entry for entry in self.entries if isinstance(entry, Mark)]
+        self.change_files = [entry for entry in self.entries if isinstance(entry, ChangeFile)]
+        by_time = {time: tuple(files) for time, files in groupby(self.change_files, attrgetter("time"))}
+        marks = (entry for entry in self.entries if isinstance(entry, Mark))
+        self.marks = [replace(mark, change_files=by_time.get(mark.time, ())) for mark in marks]
         self.increments = [entry for entry in self.entries if isinstance(entry, Increment)]
 
     @classmethod

@@ -59,9 +59,12 @@ class BackupDirectory:
                 "another `directory` under [backup]"
             )
 
-    def write_mark(self, position: int, label: str) -> str:
-        """Record a restore point, and return its name."""
+    def write_mark(self, position: int, text: str) -> str:
+        """Record a restore point, and return its name. `text` has its label, and a line for each change."""
         self.create()
+        label, *changes = text.split("\n")
+        for change in changes:
+            replace_file(self.path / self.series.change_name(position, change), f"{change}\n")
         name = self.series.mark_name(position, label)
         replace_file(self.path / name, f"{label}\n")  # some remotes refuse empty files
         return name

@@ -35,6 +35,7 @@ class ListedMark(AdminRecord):
     cluster_id: str
     time: float
     moment: float
+    code: str = ""
 
 
 class RestorePoints(AdminRecord):
@@ -94,5 +95,7 @@ def _restorable_marks(catalog: Catalog) -> list[ListedMark]:
             moment = games[mark.cluster_id].moment_at(mark.time)
         except (KeyError, ClusterError):
             continue  # its backups have expired
-        marks.append(ListedMark(mark_name(mark), mark.label, mark.cluster_id, mark.time, moment.time))
+        marks.append(
+            ListedMark(mark_name(mark), mark.label, mark.cluster_id, mark.time, moment.time, mark.code)
+        )
     return marks

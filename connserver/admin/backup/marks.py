@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import ceil
 from typing import Final, NamedTuple
@@ -15,7 +16,7 @@ from connserver.admin.backup.targets import mark_name
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.admin.host.database import existing_database, is_running, require_current
-from connserver.admin.operations import Progress
+from connserver.cluster.feature_levels import FeatureLevel, stored_feature_level
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.errors import ConnServerError
@@ -24,6 +25,8 @@ from connserver.util.accounts import acting_as
 ARCHIVE_TIMEOUT_S: Final = 4.0
 CUT_TIMEOUT_MS: Final = 3_000
 """An update must work while the database is slow. Its mark then stands for the last regular step."""
+DEPLOYMENT_MARK: Final = "CONNSERVER_DEPLOYMENT_MARK"
+"""The environment variable in which a deployment passes its mark's name to its plugin commands."""
 
 
 class Marked(NamedTuple):
@@ -35,22 +38,31 @@ class Marked(NamedTuple):
 
 def mark_change(admin: Admin, change: MarkedChange, show: Callable[[str], None]) -> Marked:
     """Save the restore point of a plugin change. Call this once, before its first group switches."""
+    if name := os.environ.get(DEPLOYMENT_MARK):
+        return Marked(name)
     is_urgent = change.action in ("rollback", "detach")
-    return _mark(admin, f"{change.action} {change.plugin}", show, is_urgent=is_urgent)
+    return save_mark(admin, f"{change.action} {change.plugin}", [change], show, is_urgent=is_urgent)
 
 
-def mark_restore_point(admin: Admin, label: str, progress: Progress) -> None:
-    """Call `try_mark`, and report its problem."""
-    if problem := try_mark(admin, label, progress.show):
-        progress.say(f"Warning: {problem}.")
+def latest_mark(config: ClusterConfig) -> Mark | None:
+    """Return the latest mark in this machine's backups. Raises OSError."""
+    marks = BackupDirectory.of(active_config(config), stored_cluster_id(config)).catalog().marks
+    return marks[-1] if marks else None
 
 
 def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool = False) -> str:
     """Save a restore point, and return what went wrong, or ""."""
-    return _mark(admin, label, show, is_urgent=is_urgent).problem
+    return save_mark(admin, label, [], show, is_urgent=is_urgent).problem
 
 
-def _mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool) -> Marked:
+def save_mark(
+    admin: Admin,
+    label: str,
+    changes: Sequence[MarkedChange],
+    show: Callable[[str], None],
+    *,
+    is_urgent: bool = False,
+) -> Marked:
     """Save the present state under a label, if the game has backups.
 
     Unless the operation `is_urgent`, this first waits until the archive has all that is acknowledged.
@@ -60,26 +72,30 @@ def _mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: b
         return Marked()
     cluster_id = stored_cluster_id(config)
     directory = BackupDirectory.of(config, cluster_id)
+    text = "\n".join([label, *(change.encode() for change in changes)])
     try:
         if not cluster_id or not directory.path.is_dir():  # there is no backup to return to
             return Marked()
         if config.backup.continuous and is_running(config):
             show("saving a restore point")
-            position = _cut(admin, directory, label, is_urgent=is_urgent)
+            # Every machine's job copies a cut's text, and that of 0.8.0 would take it all for the label.
+            level = stored_feature_level(Locations(config).node_dir(node.name) for node in config.host_nodes)
+            shared = text if level and level >= FeatureLevel.DEPARTURES else label
+            position = _cut(admin, directory, shared, is_urgent=is_urgent)
         else:
             position = _position(time.time())
-        return Marked(_write(directory, position, label))
+        return Marked(_write(directory, position, text))
     except (ConnServerError, OSError) as error:
         problem = f"the restore point before this change lacks the latest data: {str(error).rstrip('.')}"
         with suppress(OSError):
-            return Marked(_write(directory, _position(time.time()), label), problem)
+            return Marked(_write(directory, _position(time.time()), text), problem)
         return Marked(problem=problem)
     finally:
         show("")
 
 
-def _write(directory: BackupDirectory, position: int, label: str) -> str:
-    mark = parse_name(directory.write_mark(position, label))
+def _write(directory: BackupDirectory, position: int, text: str) -> str:
+    mark = parse_name(directory.write_mark(position, text))
     assert isinstance(mark, Mark)
     return mark_name(mark)
 

@@ -7,6 +7,7 @@ Names say all that a restore must know to choose its files, so a listing is the 
     GAME-ID.d/CHAIN-FIRST-LAST.merged             the steps of up to an hour, as one increment
     GAME-ID.d/CHAIN-FIRST-LAST-TIME-NODE.base     that full backup was written between these two cuts
     GAME-ID.d/POSITION-LABEL.mark                 a restore point
+    GAME-ID.d/POSITION-CHANGE.change              a `MarkedChange` that follows that restore point
     GAME-ID.d/continuous                          says that the remote gets increments
 
 `ID` is the beginning of the cluster ID. `connserver.storage.change_log` explains chains and positions.
@@ -26,7 +27,11 @@ FOLDER_SUFFIX: Final = ".d"
 CONTINUOUS_FILE: Final = "continuous"
 RESTORE: Final = "restore"
 """The label of the mark at which a restore replaced the game data."""
+DEPLOY: Final = "deploy"
 MAX_LABEL_CHARS: Final = 80
+DIGEST_CHARS: Final = 8
+VERSION_CHARS: Final = 24
+"""Keeps a name within the 143 characters that a `crypt` remote allows."""
 
 _NAME: Final = r"(\w[\w.-]*)"
 _ID: Final = r"([0-9a-f]{8})"
@@ -37,6 +42,7 @@ _FULL: Final = re.compile(rf"{_NAME}-{_TIME}-{_NAME}-{_ID}\.backup")
 _INCREMENT: Final = re.compile(rf"{_FOLDER}{_INTERVAL}\.(step|merged)")
 _BASE: Final = re.compile(rf"{_FOLDER}{_INTERVAL}-{_TIME}-{_NAME}\.base")
 _MARK: Final = re.compile(rf"{_FOLDER}(\d{{1,13}})-([\w.-]+)\.mark")
+_CHANGE: Final = re.compile(rf"{_FOLDER}(\d{{1,13}})-(\w+(?:~[\w.-]*){{5}})\.change")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +83,10 @@ class Base(Entry):
 
 
 class MarkedChange(NamedTuple):
-    """A plugin's change from the version `was` to `now`. An attach has "" before it, and a detach after."""
+    """A plugin's change from the version `was` to `now`. An attach has "" before it, and a detach after.
+
+    A deployment also has one with the action DEPLOY and no plugin, whose digest identifies what it deploys.
+    """
 
     action: str
     plugin: str
@@ -86,12 +95,51 @@ class MarkedChange(NamedTuple):
     now: str
     digest: str
 
+    def __str__(self) -> str:
+        sides = ((self.was, self.was_digest), (self.now, self.digest))
+        return f"{self.plugin} {' -> '.join(describe_code(*side) for side in sides)}"
+
+    def encode(self) -> str:
+        """Return the shortened form that a file name has."""
+        former = self.was[:VERSION_CHARS], self.was_digest[:DIGEST_CHARS]
+        new = self.now[:VERSION_CHARS], self.digest[:DIGEST_CHARS]
+        return "~".join(map(safe_in_name, (self.action, self.plugin, *former, *new)))
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeFile(Entry):
+    """Belongs to the mark with the same time. It is a separate file, which release 0.8.0 ignores."""
+
+    change: MarkedChange
+
 
 @dataclass(frozen=True, slots=True)
 class Mark(Entry):
     """The time just before an operation. `label` is a verb, and for plugins a name: "reload game"."""
 
     label: str
+    change_files: tuple[ChangeFile, ...] = ()
+    """Filled in by `Catalog`. Restores and the marks of release 0.8.0 have none."""
+
+    @property
+    def changes(self) -> list[MarkedChange]:
+        """What the operation set out to change."""
+        return [file.change for file in self.change_files]
+
+    @property
+    def code(self) -> str:
+        """The plugins' versions and digests before and after the operation, or ""."""
+        return ", ".join(str(change) for change in self.changes if change.plugin)
+
+
+def describe_code(version: str, digest: str) -> str:
+    """Name a plugin's code. Authors often keep a version's number, so only the digest tells two apart."""
+    return f"{version} ({digest[:DIGEST_CHARS]})" if digest else "none"
+
+
+def safe_in_name(text: str) -> str:
+    """Replace the characters that not every remote allows."""
+    return re.sub(r"[^A-Za-z0-9_.]", "-", text)
 
 
 @lru_cache(maxsize=1 << 16)  # the job lists the same files every minute
@@ -126,6 +174,9 @@ def parse_name(name: str) -> Entry | None:
     if match := _MARK.fullmatch(name):
         cluster, cluster_id, position, label = match.groups()
         return Mark(name, cluster, cluster_id, int(position) / 1000, label.replace("-", " ", 1))
+    if match := _CHANGE.fullmatch(name):
+        cluster, cluster_id, position, change = match.groups()
+        return ChangeFile(name, cluster, cluster_id, int(position) / 1000, MarkedChange(*change.split("~")))
     if match := _FULL.fullmatch(name):
         cluster, stamp, node, cluster_id = match.groups()
         try:

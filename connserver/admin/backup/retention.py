@@ -59,6 +59,7 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
         if mark.time >= kept_since:
             marks.append(mark)
     kept.update(mark.name for mark in marks)
+    kept.update(file.name for file in catalog.change_files if file.time >= since)
 
     # These moments must remain restorable: the steps in the window, those of the marks, and the newest.
     wanted = [moment for moment in catalog.moments if moment.end and moment.time >= since]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,6 +14,7 @@ from connserver.admin.backup.names import (
     TIME_FORMAT,
     Full,
     parse_name,
+    safe_in_name,
 )
 from connserver.config import BackupConfig
 
@@ -58,8 +58,11 @@ class Series:
 
     def mark_name(self, position: int, label: str) -> str:
         """The name of a restore point."""
-        safe_label = re.sub(r"[^A-Za-z0-9_.]", "-", label[:MAX_LABEL_CHARS])
-        return f"{self.folder}/{position}-{safe_label}.mark"
+        return f"{self.folder}/{position}-{safe_in_name(label[:MAX_LABEL_CHARS])}.mark"
+
+    def change_name(self, position: int, change: str) -> str:
+        """The name of the file for a restore point's encoded `MarkedChange`."""
+        return f"{self.folder}/{position}-{'~'.join(map(safe_in_name, change.split('~')))}.change"
 
     def among(self, names: Iterable[str]) -> dict[str, float]:
         """Select the full backups of this series from file names: oldest first, with their times."""

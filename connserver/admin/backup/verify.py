@@ -86,7 +86,7 @@ def verify_backup(
 
 
 def _add(tally: _Tally, image: Image, round_: int) -> None:
-    from partition.interface.objects import DamagedObject, plugin_versions, read_fields
+    from partition.interface.objects import DamagedObject, plugin_code, read_fields
 
     if round_:  # the table `newer` is read before `objects`
         if round_ > tally.newer.get(image.oid, (0, ""))[0]:
@@ -100,4 +100,4 @@ def _add(tally: _Tally, image: Image, round_: int) -> None:
     except DamagedObject:
         tally.damaged += 1
         return
-    tally.plugins |= plugin_versions(image.kind, fields)
+    tally.plugins |= {name: version for name, version, _ in plugin_code(image.kind, fields)}

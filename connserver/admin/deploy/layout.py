@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from connserver.admin.backup.ambiguity import Ambiguity, AmbiguousMark
 from connserver.config import service_unit
 from connserver.config.active_settings import InForce
 from connserver.errors import ClusterError
@@ -19,6 +20,7 @@ ENVIRONMENTS: Final = "environments"
 UPLOADS: Final = "uploads"
 RECORD: Final = "deployed.json"
 UPDATE: Final = "update.json"
+UNFINISHED: Final = "update.unfinished"
 RESTORED: Final = "restored.sha256"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
@@ -46,6 +48,13 @@ class Reply(Struct, frozen=True):
     result: str = ""
     error: str = ""
     is_taken_over: bool = False
+    ambiguity: Ambiguity | None = None
+
+    @classmethod
+    def of_error(cls, error: Exception) -> Reply:
+        """The reply from which `run_stage` raises the same kind of error."""
+        ambiguity = error.ambiguity if isinstance(error, AmbiguousMark) else None
+        return cls(error=str(error), is_taken_over=isinstance(error, TakenOver), ambiguity=ambiguity)
 
 
 class Provenance(Struct, frozen=True, kw_only=True):
@@ -66,7 +75,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine joins or rejoins its cluster, and needs only this upload's environment.
     * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
-    * `selection`: the fields of the `Selection` among scheduled backups that is restored, if any.
+    * `selection`, `can_ask`: the fields of the `Selection` among scheduled backups that is restored, if any.
     * `provenance`, `follows`: that of this version, and of the one that its plan has found.
     * `machines`: how many the cluster has after the deployment.
     """
@@ -78,6 +87,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     is_joining: bool = False
     drops_nodes: bool = False
     selection: tuple[str, ...] = ()
+    can_ask: bool = False
     replaced_secrets: tuple[str, ...] = ()
     provenance: Provenance | None = None
     follows: Provenance | None = None

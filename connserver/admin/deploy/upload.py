@@ -17,8 +17,8 @@ from secrets import token_hex
 from typing import IO, Final
 
 import msgspec
-from msgspec.structs import astuple
 
+from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.deploy.backup_source import ScheduledBackup
 from connserver.admin.deploy.layout import (
@@ -104,6 +104,8 @@ def prepare(
         words.append("git")
     try:
         facts = run_stage(server, words, progress.say, partial(_send, entries, progress))
+    except AmbiguousMark:
+        raise
     except ClusterError as error:
         raise type(error)(f"{error}. Nothing that runs was changed") from None
     return Prepared(plan, server, progress, upload, msgspec.json.decode(facts, type=Facts | None))
@@ -240,6 +242,8 @@ def run_stage(
             say(line)
 
     server.run(words, receive, send)
+    if reply.ambiguity:
+        raise AmbiguousMark(reply.ambiguity)
     if reply.error:
         raise TakenOver(reply.error) if reply.is_taken_over else ClusterError(reply.error)
     return reply.result
@@ -248,6 +252,7 @@ def run_stage(
 def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:
     secrets = sorted({*plan.files.secrets, *plan.secrets})
     replaced = tuple(name for name in plan.differing_secrets if name in plan.replaced_secrets)
+    chosen = plan.backup.selection if isinstance(plan.backup, ScheduledBackup) else None
     manifest = Manifest(
         files=plan.digests,
         secrets=secrets,
@@ -255,7 +260,8 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         allow_harm=allow_harm,
         is_joining=plan.is_joining,
         drops_nodes=plan.drops_nodes,
-        selection=astuple(plan.backup.selection) if isinstance(plan.backup, ScheduledBackup) else (),
+        selection=(chosen.source, chosen.at, chosen.before, chosen.cluster_id) if chosen else (),
+        can_ask=chosen is not None and chosen.can_ask,
         replaced_secrets=replaced,
         provenance=plan.provenance,
         follows=plan.server.record.provenance,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from connserver import system
 from connserver.admin.backup.attachments import open_attachments
 from connserver.admin.backup.extract import write_files
 from connserver.admin.backup.images import newest_images
+from connserver.admin.backup.names import describe_code
 from connserver.admin.backup.origin import read_origin
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
@@ -43,17 +45,19 @@ class Contents(NamedTuple):
     plugins: dict[str, str]
     firsts: tuple[int, ...]
     ledger: list[Image]
+    code: tuple[str, ...] = ()
+    """Describes each version of a plugin that any group runs."""
 
 
 def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     """Read a staged backup, and store its code for `require_loadable_code`. StorageError if it is damaged."""
     from partition.interface.ledger import MERGED_KINDS
-    from partition.interface.objects import PLUGIN_KINDS, DamagedObject, plugin_versions, read_fields
+    from partition.interface.objects import PLUGIN_KINDS, DamagedObject, plugin_code, read_fields
 
     objects = size = 0
     code = []
     ledger = []
-    plugins: dict[str, str] = {}
+    running: Counter[tuple[str, str, str]] = Counter()
     for image in newest_images(backup, show):
         if image.data is None:
             continue
@@ -64,13 +68,21 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
         if image.kind in PLUGIN_KINDS:
             code.append(image)
             with suppress(DamagedObject):
-                plugins |= plugin_versions(image.kind, read_fields(image))
+                running.update(plugin_code(image.kind, read_fields(image)))
     size += sum(ROW_BYTES + len(row) for table in backup.tables(["history"]) for row in table.rows)
     with replacing(backup.path.with_suffix(CODE_SUFFIX)) as stream:
         stream.write(msgspec.json.encode(code))
     rows = [row for table in backup.tables(["partition_groups"]) for row in table.values()]
     rows.sort(key=lambda row: int(row["group_id"] or 0))
-    return Contents(objects, size, plugins, tuple(int(row["first_partition"] or 0) for row in rows), ledger)
+    firsts = tuple(int(row["first_partition"] or 0) for row in rows)
+    plugins = {name: version for name, version, _ in running}
+    return Contents(objects, size, plugins, firsts, ledger, tuple(_describe_running(running, len(firsts))))
+
+
+def _describe_running(running: Counter[tuple[str, str, str]], groups: int) -> Iterator[str]:
+    for (name, version, digest), count in sorted(running.items()):
+        where = f" in {count} of {groups} groups" if count < groups else ""
+        yield f"{name} {describe_code(version, digest)}{where}"
 
 
 def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:

@@ -77,6 +77,8 @@ class RestorePreview(AdminRecord):
     loses_last_changes: bool = False
     """Whether the saved present data would lack acknowledged changes."""
     ledger: ReplayPlan = field(default_factory=ReplayPlan)
+    code: tuple[str, ...] = ()
+    """See `Contents`. A server with release 0.8.0 sends only `plugins`."""
 
 
 class Plan(Struct, frozen=True):
@@ -175,6 +177,7 @@ def plan_restore(
         warnings=warnings,
         loses_last_changes=present.lacks_changes,
         ledger=ReplayPlan.of(merge),
+        code=contents.code,
     )
     return Plan(order, preview)
 
@@ -275,7 +278,8 @@ def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
         yield preview.origin
     present = "cannot be read" if preview.present_objects is None else f"has {preview.present_objects:,}"
     yield f"It has {counted(preview.objects, 'object')}; the present data {present}."
-    if plugins := ", ".join(f"{name} {version}" for name, version in preview.plugins.items()):
+    versions = [f"{name} {version}" for name, version in preview.plugins.items()]
+    if plugins := ", ".join(preview.code or versions):
         yield f"The plugins return to their code of that moment: {plugins}. Their directories do not change."
     since = "since then"
     if source.time is not None and source.time <= now:  # a wrong clock can date a backup in the future
@@ -283,7 +287,8 @@ def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
     yield f"The game LOSES all changes {since}, except the payments, erasures and access in its ledger."
     yield from describe_replay(preview.ledger)
     for update in source.later_updates[:MAX_LISTED_UPDATES]:
-        yield f"It goes back before `{update.label}` of {format_time(update.time)}."
+        code = f": {update.code}" if update.code else ""
+        yield f"It goes back before `{update.label}` of {format_time(update.time)}{code}."
     if unlisted := source.later_updates[MAX_LISTED_UPDATES:]:
         yield f"It also goes back before {counted(len(unlisted), 'later update')}."
     yield "The game stops, its present data is kept, and it starts again. Players are disconnected meanwhile."

@@ -21,6 +21,7 @@ from typing import IO, Final, TypeVar
 import msgspec
 
 from connserver import system
+from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.deploy.layout import HOME_PREFIX
 from connserver.admin.deploy.remote_command import service_python, settings_path
 from connserver.admin.deploy.ssh import ConnectionLost, Server
@@ -79,6 +80,8 @@ class Machine:
         words += [self.python, "-P", "-u", "-m", Request.__module__, settings_path(self._cluster), stage]
         try:
             reply = run_stage(self._server, words, self._receive, send, NO_REPLY)
+        except AmbiguousMark:
+            raise
         except ClusterError as error:
             raise type(error)(f"{self._prefix}{error}") from None
         finally:

@@ -140,7 +140,7 @@ def main(file: str, stage: str) -> Reply:
     try:
         result = _run(active_config(load_cluster(Path(file))), stage, request)
     except (ConnServerError, OSError) as error:
-        return Reply(error=str(error))
+        return Reply.of_error(error)
     return Reply(msgspec.json.encode(result).decode())
 
 

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.backup.assemble import assemble
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.later_ledger import attach_ledger, attached_ledger, newest_ledger
@@ -51,6 +53,8 @@ class Selection(Struct, frozen=True):
     at: str = ""
     before: str = ""
     cluster_id: str = ""
+    can_ask: bool = False
+    """Whether the operator can answer a question about `before`; see `find_mark`."""
 
     def __str__(self) -> str:
         words = [self.source]
@@ -81,6 +85,7 @@ class LaterUpdate(AdminRecord):
 
     time: float
     label: str
+    code: str = ""
 
 
 class Fetched(AdminRecord):
@@ -157,6 +162,8 @@ def fetch_own(
                 catalog = catalog.of_game(selection.cluster_id or present_id[:ID_CHARS])
                 target = _target(catalog, selection)
                 gap_s = (target or time.time()) - catalog.moment_at(target).time
+            except AmbiguousMark:
+                raise  # the next source may only lack the latest mark
             except ConnServerError as error:
                 problem = str(error)
                 if problem not in problems:
@@ -238,17 +245,23 @@ def _target(catalog: Catalog, selection: Selection) -> float | None:
             f"{catalog.location} has no game data with the ID {selection.cluster_id}; see `cs-cluster backup "
             "list`"
         )
-    return target_time(catalog.marks, selection.at, selection.before, time.time())
+    return target_time(catalog.marks, selection.at, selection.before, time.time(), can_ask=selection.can_ask)
 
 
 def _assemble(
     repository: Repository, catalog: Catalog, selection: Selection, file: Path, progress: Progress
 ) -> Fetched:
     target = _target(catalog, selection)
+    try:
+        _target(catalog, replace(selection, can_ask=True))
+    except AmbiguousMark as error:
+        progress.say(f"Warning: {error.ambiguity.reason}; `cs-cluster backup list` shows the earlier ones.")
     with write_errors(file):
         moment = assemble(repository, catalog, target, file, progress)
     progress.show("")
     if shortfall := describe_shortfall(catalog, target):
         progress.say(f"Warning: {shortfall}.")
-    later = tuple(LaterUpdate(mark.time, mark.label) for mark in catalog.marks if mark.time >= moment.time)
+    later = tuple(
+        LaterUpdate(mark.time, mark.label, mark.code) for mark in catalog.marks if mark.time >= moment.time
+    )
     return Fetched(repository.location, moment.time, catalog.moment_at(None).cluster_id, target, later)

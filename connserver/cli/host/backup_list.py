@@ -94,7 +94,7 @@ def _describe_period(period: ListedPeriod) -> str:
 
 
 def _describe_mark(mark: ListedMark) -> str:
-    text = f"{mark.name}  {format_time(mark.time)}  {mark.label}"
+    text = f"{mark.name}  {format_time(mark.time)}  {mark.label}  {mark.code}".rstrip()
     if mark.time - mark.moment > NOTABLE_GAP_S:
         text += f", restores {format_time(mark.moment)}"
     return text

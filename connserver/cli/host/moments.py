@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import time
+from functools import wraps
+from typing import Any, cast
 
 import click
 
+from connserver.cli.confirmation import at_terminal, choose
+from connserver.cli.output import echo, on_one_line
 from connserver.cli.vocabulary import FunctionT
 from connserver.errors import ClusterError
 
@@ -30,6 +34,33 @@ def _pin_time(context: click.Context, parameter: click.Parameter, value: str | N
         raise click.BadParameter(str(error)) from None
 
 
+def can_ask() -> bool:
+    """Whether this command may ask which mark is meant where a script would get the latest."""
+    options = click.get_current_context().params
+    return at_terminal() and not (options.get("yes") or options.get("as_json"))
+
+
+def _asking_for_mark(function: FunctionT) -> FunctionT:
+    """Repeat a command whose `--before` is ambiguous, with the mark that the user chooses."""
+
+    @wraps(function)
+    def command(*arguments: Any, **options: Any) -> Any:
+        from connserver.admin.backup.ambiguity import AmbiguousMark
+
+        try:
+            return function(*arguments, **options)
+        except AmbiguousMark as error:
+            if not at_terminal():
+                raise
+            ambiguity = error.ambiguity
+        echo(f"Several marks could be meant: {ambiguity.reason}.", err=True)
+        index = choose("Before which update?", [*map(on_one_line, ambiguity.lines)])
+        options["before"] = list(ambiguity.candidates)[index]
+        return function(*arguments, **options)
+
+    return cast("FunctionT", command)
+
+
 def moment_options(function: FunctionT) -> FunctionT:
     """Add `--at`, `--before` and `--cluster-id`, which are "" by default.
 
@@ -52,7 +83,7 @@ def moment_options(function: FunctionT) -> FunctionT:
     cluster_id = click.option(
         "--cluster-id", metavar="ID", default="", help="Which game data to use, if the backups have several."
     )
-    return at(before(cluster_id(function)))
+    return at(before(cluster_id(_asking_for_mark(function))))
 
 
 leave_out_option = click.option(

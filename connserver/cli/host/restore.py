@@ -14,7 +14,7 @@ import click
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
-from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
+from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import dry_run_option, yes_option
 from connserver.errors import ClusterError
@@ -86,7 +86,7 @@ def restore_command(
         _refuse_rest_of_time(words)
     with TerminalProgress(quiet=as_json) as progress:
         game = _find_game(context, words, progress)
-        selection = Selection(source, at, before, cluster_id)
+        selection = Selection(source, at, before, cluster_id, can_ask())
         result = _restore(
             game, selection, leave_out, allow_harm=allow_harm, dry_run=dry_run, yes=yes, as_json=as_json
         )

@@ -26,7 +26,7 @@ from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
-from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
+from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
@@ -120,9 +120,9 @@ def up_command(
     else:
         from connserver.admin.restore.source import Selection
 
-        selection = Selection(backup, at, before, cluster_id)
+        selection = Selection(backup, at, before, cluster_id, can_ask())
         if selection.is_local:
-            selection = Selection(str(Path(backup).absolute()), at, before, cluster_id)
+            selection = Selection(str(Path(backup).absolute()), at, before, cluster_id, can_ask())
         config = _load_backup(context, file, selection, leave_out, yes=yes, as_json=as_json)
         if (owner := Locations(config).owner).uid != system.user_id():
             start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"

@@ -65,7 +65,8 @@ const RestorePoints = ({ points: { periods, marks, needs_cluster_id: needsId } }
   };
   const markRow = (mark) => {
     const gap = mark.time - mark.moment > NOTABLE_GAP_S ? ` (restores ${localTime(mark.moment)})` : "";
-    return { key: mark.name, cells: [mark.label, localTime(mark.time) + gap, command(mark, `--before ${mark.name}`)] };
+    const change = mark.code ? `${mark.label}: ${mark.code}` : mark.label;
+    return { key: mark.name, cells: [change, localTime(mark.time) + gap, command(mark, `--before ${mark.name}`)] };
   };
   const periodRow = (period) => ({
     key: `${period.cluster_id} ${period.start}`,

@@ -39,7 +39,7 @@ def plan_uploads(
         full, *route = local.files_of(newest)
         available = {*fulls, *remote.names}
         history = [base.name for base in local.bases if base.full in available]
-        history += [mark.name for mark in local.marks]
+        history += [entry.name for entry in (*local.marks, *local.change_files)]
         history += _missing_increments(local, remote)
         batches = [[*route, *replaced], [full], *([name] for name in fulls), history]
     else:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver.admin.backup.restore import is_placed
-from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, SOURCE_ID, digest_of
+from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, SOURCE_ID, UNFINISHED, digest_of
 from connserver.admin.deploy.order import decide
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import converge_plugins, converge_web_files
@@ -37,7 +37,8 @@ def activate(game: GameDirectory) -> bool:
     machine = ThisMachine(game)
     try:
         steps = decide([machine.before.facts])
-        machine.mark()
+        if machine.before.facts.is_running:
+            machine.mark()
         carry_out(steps, machine, print)
     finally:
         link_program(game)
@@ -48,6 +49,7 @@ def conclude(game: GameDirectory, *, is_first: bool = False) -> bool:
     """Finish a deployment whose steps have succeeded on all machines; returns whether nothing is missing."""
     remember_libraries(game)
     game.commit()
+    (game.home / UNFINISHED).unlink(missing_ok=True)
     link_program(game)
     before = None if is_first else ThisMachine(game).before
     new = Commands(Path(sys.executable), game.path)

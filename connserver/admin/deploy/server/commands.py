@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from connserver.admin.backup.marks import DEPLOYMENT_MARK
 from connserver.admin.deploy.layout import UPLOADS
 from connserver.admin.host.apply import PLUGINS_STAY
 from connserver.errors import ClusterError
@@ -27,6 +29,8 @@ class Commands:
 
     python: Path
     directory: Path
+    mark: str = ""
+    """The name of the restore point that plugin commands share."""
 
     def run(self, *words: str | Path, timeout_s: float = 0, omit: Sequence[str] = ()) -> None:
         """Run a command, and show its output, indented, except for lines that contain a text of `omit`."""
@@ -72,6 +76,7 @@ class Commands:
         return subprocess.Popen(
             [*limit, self.python, "-P", "-u", "-m", "connserver.cli", *words],
             cwd=self.directory,
+            env={**os.environ, DEPLOYMENT_MARK: self.mark} if self.mark else None,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=stderr,

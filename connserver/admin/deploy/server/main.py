@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from connserver import system
-from connserver.admin.deploy.layout import LOG, REPLY_MARKER, Reply, TakenOver
+from connserver.admin.deploy.layout import LOG, REPLY_MARKER, Reply
 from connserver.admin.deploy.order import Step
 from connserver.admin.deploy.server import membership
 from connserver.admin.deploy.server.activation import activate, conclude, link_program
@@ -33,7 +33,7 @@ def main(stage: str, upload: Path, arguments: Sequence[str]) -> Reply:
     except (ConnServerError, OSError) as error:
         with suppress(OSError), (upload.parents[1] / LOG).open("a", encoding="utf-8") as log:
             log.write(f"Failed: {error}\n")  # the developer's command prints it
-        reply = Reply(error=str(error), is_taken_over=isinstance(error, TakenOver))
+        reply = Reply.of_error(error)
     if (stage == "prepare" and reply.error) or stage in ("activate", "conclude", "rescue"):
         shutil.rmtree(upload, ignore_errors=True)
     return reply

@@ -66,7 +66,8 @@ def prepare(game: GameDirectory) -> Facts | None:
 
 
 def _download_backup(game: GameDirectory) -> None:
-    selection = Selection(*game.manifest.selection)
+    source, at, before, cluster_id = game.manifest.selection
+    selection = Selection(source, at, before, cluster_id, game.manifest.can_ask)
     file = game.upload / BACKUP
     print(f"Downloading the backup from {selection.source}")
     with game.with_own_files():

@@ -12,19 +12,20 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from connserver.admin.backup.marks import mark_restore_point
 from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import (
     RETIRED_BACKUP,
     SETTINGS,
     TAKEN_OVER,
+    UNFINISHED,
     UPDATE,
     UPGRADE_BACKUP,
     TakenOver,
 )
 from connserver.admin.deploy.order import Action, Facts, Step
-from connserver.admin.deploy.server.commands import Commands, IndentedProgress
+from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import (
     converge_plugins,
     converge_web_files,
@@ -41,6 +42,7 @@ from connserver.admin.deploy.server.outcome import (
     has_certificate,
     job_alerts,
 )
+from connserver.admin.deploy.server.restore_mark import mark_deployment
 from connserver.admin.deploy.update import Observation, rescue
 from connserver.admin.host.blockers import find_blockers
 from connserver.admin.host.checks.retired_levels import no_way_back
@@ -55,7 +57,7 @@ from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.config.service_unit import ServiceUnit, read_unit
 from connserver.errors import ClusterError, ConnServerError
-from connserver.util.files import replacing
+from connserver.util.files import replace_file, replacing
 
 JOURNAL_LINES: Final = 12
 OBSERVE_TIMEOUT_S: Final = 30.0
@@ -71,6 +73,13 @@ class Before(Struct, frozen=True, kw_only=True):
     digests: set[str]
     had_certificate: bool
     job_alerts: dict[str, str]
+    follows_unfinished: bool = False
+    mark: str = ""
+
+    def write(self, game: GameDirectory) -> None:
+        """Store this for the later stages, which are other processes."""
+        with replacing(game.home / UPDATE) as stream:
+            stream.write(msgspec.json.encode(self))
 
 
 def service_of(game: GameDirectory) -> ServiceUnit | None:
@@ -91,9 +100,10 @@ def begin_update(game: GameDirectory, unit: ServiceUnit) -> Facts:
         digests={plugin.digest for plugin in plugins},
         had_certificate=has_certificate(old),
         job_alerts=job_alerts(old),
+        follows_unfinished=(game.home / UNFINISHED).exists(),
     )
-    with replacing(game.home / UPDATE) as stream:
-        stream.write(msgspec.json.encode(before))
+    before.write(game)
+    replace_file(game.home / UNFINISHED, "")
     return facts
 
 
@@ -135,10 +145,9 @@ class ThisMachine:
 
     def mark(self) -> None:
         """Save the restore point for `restore --before deploy`."""
-        if self.before.facts.is_running:
-            config = self._config
-            with Admin(config, Locations(config), lazy=True) as admin:
-                mark_restore_point(admin, "deploy", IndentedProgress())
+        name = mark_deployment(self._game, self._config, may_resume=self.before.follows_unfinished)
+        self.before = replace(self.before, mark=name)
+        self.before.write(self._game)
 
     def perform(self, step: Step) -> None:
         """See `Machines`."""
@@ -170,8 +179,10 @@ class ThisMachine:
             case Action.SETTINGS:
                 self._apply_settings(needs_certificate=self.before.had_certificate and not is_undo)
             case Action.PLUGINS | Action.DETACH:
+                if not (self.before.mark or is_undo):  # the game was stopped when the deployment began
+                    self.mark()
                 converge_plugins(
-                    self._new,
+                    Commands(self._new.python, game.path, self.before.mark),
                     allow_deletion=game.manifest.allow_deletion and not is_undo,
                     allow_harm=game.manifest.allow_harm,
                     only_detach=action is Action.DETACH,

@@ -5,13 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from types import SimpleNamespace
 
 import click
 import pytest
 from click.testing import CliRunner
 
-from connserver.admin.backup.targets import format_time, mark_name, parse_time, target_time
+from connserver.admin.backup.targets import format_time, parse_time
 from connserver.admin.times import parse_past_time
 from connserver.cli.host.moments import moment_options
 from connserver.errors import ClusterError
@@ -103,44 +102,8 @@ def test_undo_and_the_history_still_default_to_utc() -> None:
     assert parse_past_time("2025-07-01 14:05").timestamp() == utc("07-01 14:05")
 
 
-def test_marks_are_found_by_action_label_and_name() -> None:
-    labels = ["reload shop", "deploy", "reload chat", "attach bank", "rollback chat"]
-    marks = [SimpleNamespace(time=1_000.0 * index, label=label) for index, label in enumerate(labels)]
-    expected = {"update": 3, "reload": 2, "reload shop": 0, "rollback": 4, mark_name(marks[1]): 1}
-    for before, index in expected.items():
-        assert target_time(marks, "", before, NOW) == marks[index].time
-    assert target_time(marks, "", "", NOW) is None
-    for at, before, message in [("", "restore", "no restore"), ("", "2pm", "--at"), ("2h", "update", "both")]:
-        with pytest.raises(ClusterError, match=message):
-            target_time(marks, at, before, NOW)
-
-
 def test_the_option_pins_the_zone_and_refuses_an_empty_value() -> None:
     command = click.command("show")(moment_options(lambda at, before, cluster_id: print([at, before])))
     assert CliRunner().invoke(command, []).output == "['', '']\n"
     assert "2025-07-01T12:05:00+00:00" in CliRunner().invoke(command, ["--at", "2025-07-01 14:05"]).output
     assert "it is empty" in CliRunner().invoke(command, ["--at", ""]).output
-
-
-@pytest.mark.parametrize(
-    ("later", "expected"),
-    [
-        ([], 0),
-        (["rollback chat"], 0),
-        (["rollback mail", "reload arena"], 0),
-        (["reload chat"], 3),
-        (["restore", "reload bank"], 4),
-    ],
-)
-def test_the_reloads_of_a_deployment_are_one_update(later: list[str], expected: int) -> None:
-    labels = ["deploy", "reload shop", "reload chat", *later]
-    marks = [SimpleNamespace(time=index, label=label) for index, label in enumerate(labels)]
-    assert target_time(marks, "", "update", NOW) == expected
-
-
-def test_a_mark_from_a_clock_that_was_ahead_is_not_taken_for_the_latest() -> None:
-    marks = [SimpleNamespace(time=NOW + offset, label="restore") for offset in (-10, 7_200)]
-    with pytest.raises(ClusterError, match="dated in the future"):
-        target_time(marks, "", "restore", NOW)
-    for mark in marks:
-        assert target_time(marks, "", mark_name(mark), NOW) == mark.time

@@ -44,6 +44,7 @@ class Server:
         for name in ("converge_plugins", "converge_web_files", "plugin_changes", "job_alerts"):
             monkeypatch.setattr(steps, name, Mock(return_value={}))
         monkeypatch.setattr(steps, "load_for_other_host", lambda _: self.config)
+        monkeypatch.setattr(steps, "mark_deployment", Mock(return_value="3fa81c0"))
         monkeypatch.setattr(steps, "has_certificate", lambda _: False)
         monkeypatch.setattr(steps, "read_plugins", lambda _: ([], []))
         monkeypatch.setattr(steps, "service_of", lambda _: self.unit)
@@ -99,6 +100,13 @@ def test_a_failure_after_the_start_leaves_the_game_serving(server, monkeypatch, 
         server.deploy()
     assert server.starts == [NEW]
     assert not steps.converge_web_files.called
+
+
+def test_the_plugin_commands_of_all_stages_share_one_mark(server):
+    server.deploy()
+    steps.ThisMachine(server.game).perform(Step(Action.PLUGINS, 0))
+    assert steps.mark_deployment.call_count == 1
+    assert [call.args[0].mark for call in steps.converge_plugins.call_args_list] == ["3fa81c0"] * 2
 
 
 @pytest.mark.parametrize("has_started", [False, True])
