@@ -300,6 +300,12 @@ class StalePlan(ClusterError):
         return cls(f"{change} after this command had made its plan; run the command again")
 
 
+class PluginsChanged(StalePlan):
+    """Another command has claimed or changed a group's plugins since this one read them."""
+
+    code = "plugins_changed"
+
+
 class OutcomeUnknown(ClusterError):
     """The request may or may not have been executed. The message contains OUTCOME_UNKNOWN."""
 

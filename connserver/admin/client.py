@@ -33,6 +33,7 @@ from connserver.errors import (
     DeliversAgain,
     NotFound,
     OutcomeUnknown,
+    PluginsChanged,
     Retryable,
     StalePlan,
     StillChecking,
@@ -64,7 +65,16 @@ MAX_WIRE_INTEGER: Final = 2**64 - 1
 
 _ERROR_TYPES: Final = {
     error.code: error
-    for error in (Retryable, StalePlan, StillChecking, OutcomeUnknown, NotFound, Unsupported, DeliversAgain)
+    for error in (
+        Retryable,
+        StalePlan,
+        PluginsChanged,
+        StillChecking,
+        OutcomeUnknown,
+        NotFound,
+        Unsupported,
+        DeliversAgain,
+    )
 }
 
 ResultT = TypeVar("ResultT")

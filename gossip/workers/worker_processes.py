@@ -89,6 +89,8 @@ class WorkerProcess(Struct):
             storage_error=message.storage_error[:400],
         )
         self.record = replace(before, **values)
+        if self.record.plugin_changes and len(pack_record(self.record)) > WORKER_RECORD_BYTES:
+            self.record = replace(self.record, plugin_changes=[])
         if len(pack_record(self.record)) > WORKER_RECORD_BYTES:
             self.record = replace(
                 self.record, plugins=[], quarantined=[], failing=[], damaged=[], slow=[], waits=[]
@@ -233,5 +235,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
         record.rejected, record.is_refilling, record.has_checkpoint, record.is_busy, record.hot_spot,
-        record.checkpoint_error,
+        record.checkpoint_error, record.plugin_changes,
     )  # fmt: skip

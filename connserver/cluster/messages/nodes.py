@@ -16,6 +16,7 @@ from connserver.cluster.messages.routes import (
     StorageState,
     Text,
 )
+from connserver.cluster.plugin_changes import ChangeRecord
 from connserver.cluster.states import (
     ArchiveStateName,
     CpuStateName,
@@ -172,6 +173,7 @@ class WorkerRecord(Row):
     * `busy_percent`, `is_busy`: a primary's utilization; see `connserver.runtime.utilization`.
     * `hot_spot`: describes the one room, object or zone that causes most of its load, or is "".
     * `checkpoint_error`: why it has failed to write a checkpoint that it needs, or "".
+    * `plugin_changes`: the records in a primary's plugin set.
     """
 
     group: Number
@@ -205,6 +207,7 @@ class WorkerRecord(Row):
     is_busy: bool = False
     hot_spot: Text = ""
     checkpoint_error: Text = ""
+    plugin_changes: Rows[ChangeRecord] = field(default_factory=list)
 
 
 class AlertRecord(Row):

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.nodes import WaitRecord
 from connserver.cluster.messages.routes import OperationRecord, Rows, StatusRow
+from connserver.cluster.plugin_changes import ChangeRecord
 from connserver.cluster.states import ArchiveStateName, WorkerRoleName
 from connserver.protocol.records import Meta, Number, Row, fallback, field
 
@@ -127,6 +128,7 @@ class WorkerReport(Row, tag=32):
     checkpoint_era: Number = 0
     checkpoint_op: Number = 0
     state_bytes: Number = 0
+    plugin_changes: Rows[ChangeRecord] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

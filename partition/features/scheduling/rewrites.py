@@ -42,6 +42,8 @@ class Rewrites:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._store = core.store
+        self.awaited_checks = 0
+        """The checks that still read the objects' former images, whose memory a pass would double."""
         self.plugins_changed()
 
     def plugins_changed(self) -> None:
@@ -69,9 +71,12 @@ class Rewrites:
             return inf
         if self._pass is None:
             return self._checked_at + CHECK_INTERVAL_S
-        if self._awaits_archive():
+        if self._must_wait():
             return self._core.turn.now + ARCHIVE_WAIT_S
         return 0.0
+
+    def _must_wait(self) -> bool:
+        return self.awaited_checks > 0 or self._awaits_archive()
 
     def _awaits_archive(self) -> bool:
         """A pass can outrun PostgreSQL, and every replica buffers the changes meanwhile."""
@@ -87,7 +92,7 @@ class Rewrites:
         if self._pass is None and not has_just_checked:
             self._checked_at = now
             self._start_pass()
-        if not self._awaits_archive():
+        if not self._must_wait():
             self._continue_pass(has_time_left)
 
     def finish(self) -> None:

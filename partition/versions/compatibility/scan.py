@@ -48,12 +48,14 @@ class Scope(Struct, frozen=True):
     * `with_transients`: the kinds whose items need `live`.
     * `with_current`: the kinds whose items need `current` or `arguments`.
     * `sampled`: the kinds of which only a sample is read, which leaves out some objects.
+    * `deferred`: how many objects those kinds have that `Depth.NEEDED` would read in full.
     """
 
     kinds: dict[str, list[int] | None] = {}
     with_transients: frozenset[str] = frozenset()
     with_current: frozenset[str] = frozenset()
     sampled: frozenset[str] = frozenset()
+    deferred: int = 0
 
     def includes(self, kind: str, schema: int) -> bool:
         """Whether it has the objects of this kind and schema."""
@@ -122,7 +124,12 @@ class Scan:
         self._replaced = dict(self._replaced_kinds())
         scope = self._scope()
         sampled = {*self._sampled_objects(scope, depth), *self._sampled_work(scope, depth, pending)}
-        self.scope = replace(scope, sampled=frozenset(sampled))
+        unchanged = {
+            *self._sampled_objects(scope, Depth.NEEDED),
+            *self._sampled_work(scope, Depth.NEEDED, pending),
+        }
+        deferred = sum(self._count(name) + pending.get(name, 0) for name in sampled - unchanged)
+        self.scope = replace(scope, sampled=frozenset(sampled), deferred=deferred)
         for name, scan in self._kinds.items():
             scan.is_sampled = not sampled.isdisjoint(table.kinds.stored_as(table.kinds.by_name[name]))
 

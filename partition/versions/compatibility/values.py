@@ -12,6 +12,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.packing import reusable_packer
@@ -86,6 +88,12 @@ class GroupValues:
         yield from map(self._item, images)
         yield from self._delivered_messages()
         yield from self._continuations()
+
+    def in_snapshot(self, scope: Scope, snapshot: ImageSnapshot) -> Iterator[Item]:
+        """Yield the items of an earlier moment, without the values that were only in memory."""
+        self._scope = replace(scope, with_transients=frozenset())
+        self.total, images = draw(snapshot.where(scope.includes), scope.sampled)
+        yield from map(self._item, images)
 
     def _with_live_objects(
         self, images: Iterable[Image], snapshot: ImageSnapshot, kinds: frozenset[str]
