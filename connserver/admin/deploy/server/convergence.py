@@ -97,6 +97,16 @@ def converge_plugins(
             print(f"{verb} the plugin {name}")
             option = f"--groups={'all' if selected == groups else ','.join(map(str, selected))}"
             commands.run("plugin", action, *arguments, option)
+            # While a change is open, a rollback takes back only that change.
+            if action == "rollback" and _lacks_code(config, name, folder, selected):
+                commands.run("plugin", "reload", name, folder, *consent, option)
+
+
+def _lacks_code(config: ClusterConfig, name: str, folder: Path, groups: Sequence[int]) -> bool:
+    # Only primaries are asked, because the workers' reports can be older than the rollback.
+    with Admin(config, Locations(config)) as admin:
+        digests = {row.digest for row in running_plugins(admin, groups) if row.name == name}
+    return digests != {folder_digest(folder)}
 
 
 def converge_web_files(commands: Commands) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from connserver.admin.deploy.cluster_settings import with_hosts
 from connserver.admin.deploy.layout import AddressOrder
-from connserver.admin.deploy.server import addresses, steps
+from connserver.admin.deploy.server import addresses, convergence, steps
 from connserver.admin.deploy.server.convergence import PendingChange
 from connserver.cluster.admin_api.status import Alert
 from connserver.cluster.states import PLUGINS_UNLOADABLE
@@ -92,3 +92,23 @@ def test_an_observation_tells_updated_plugins_from_outdated_and_unchanged_ones(t
     assert observation.is_serving
     assert observation.new_plugins == ["updated"]
     assert observation.old_plugins == ["outdated"]
+
+
+@pytest.mark.parametrize(("digest", "actions"), [("wanted", ["rollback"]), ("other", ["rollback", "reload"])])
+def test_a_rollback_that_only_ends_an_open_change_is_followed_by_a_reload(
+    tmp_path, monkeypatch, digest, actions
+):
+    results = {
+        "load_cluster": None,
+        "Locations": None,
+        "Admin": nullcontext(),
+        "read_plugins": ([], [0]),
+        "plugin_changes": [convergence.PendingChange("rollback", "game", tmp_path, [0])],
+        "running_plugins": [SimpleNamespace(name="game", digest=digest)],
+        "folder_digest": "wanted",
+    }
+    for name, result in results.items():
+        monkeypatch.setattr(convergence, name, Mock(return_value=result))
+    commands = Mock(directory=tmp_path)
+    convergence.converge_plugins(commands, allow_deletion=False, allow_harm=False)
+    assert [call.args[1] for call in commands.run.call_args_list] == actions
