@@ -592,6 +592,8 @@ class Worker:
             self._active.workload.sample()
         plugins = self._plugins.describe_plugins()
         current = report(self._group, plugins, self._state, self._active, self._memory.admission)
+        if self._active is not None:
+            current = replace(current, plugin_changes=list(self._plugins.current.plugin_set.changes))
         return replace(current, is_loading=True) if self._globals.is_pending else current
 
     def _metrics(self) -> list[Sample]:

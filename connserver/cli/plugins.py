@@ -303,9 +303,10 @@ def rollback_command(
 ) -> None:
     """Roll plugin NAME back to the version before its last reload.
 
+    This also ends a canary or an unfinished reload. A second rollback switches forward again.
+
     If that version cannot read some stored values, the command lists the affected players and needs
-    confirmation or --allow-harm. It is rejected if that version differs between the groups. A second rollback
-    switches forward again.
+    confirmation. With --allow-harm, it switches at once and lists them afterwards; their values stay stored.
 
     \b
     Example:
@@ -313,9 +314,29 @@ def rollback_command(
     """
     from connserver.admin.plugins.operations import roll_back_plugin
 
+    def offer_to_switch(objects: int) -> bool:
+        nonlocal allow_harm
+        echo(
+            f"The current version keeps running while {objects:,} objects are checked. If you switch at "
+            "once, they are checked afterwards, and any that the previous version cannot read stay stored.",
+            err=True,
+        )
+        allow_harm = click.confirm("Switch at once, as with --allow-harm?", err=True)
+        return allow_harm
+
+    may_ask = deletions.is_attended() and not yes
     with admin(context) as cluster, _rollout_progress() as show:
-        approve = partial(_approve, yes=yes, allow_harm=allow_harm)
-        report = roll_back_plugin(cluster, name, groups, yes, allow_harm, approve=approve, show=show)
+        report = roll_back_plugin(
+            cluster,
+            name,
+            groups,
+            yes,
+            allow_harm,
+            approve=lambda risks: _approve(risks, yes=yes, allow_harm=allow_harm),
+            choose=confirmation.choose if may_ask else None,
+            switch_at_once=offer_to_switch if may_ask else None,
+            show=show,
+        )
     _print_report(report, as_json)
 
 
@@ -436,6 +457,9 @@ def _approve(risks: Risks, *, yes: bool = False, allow_harm: bool = False) -> No
 def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] = ()) -> None:
     if as_json:
         print_json(report)
+        return
+    if not report.groups:
+        echo("\n".join([*report.warnings, f"{report.plugin}: no group had to switch"]))
         return
     echo(f"{_describe_versions(report)}, in {report.took_ms} ms")
     if report.same:

@@ -19,14 +19,13 @@ from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.change import (
     Change,
-    Rollout,
     WorkerUnavailable,
     all_groups,
-    roll_out,
     running_plugins,
 )
 from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Risks
 from connserver.admin.plugins.folders import pack_folder, plugin_name
+from connserver.admin.plugins.rollout import Rollout, roll_out
 from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.admin_api.status import ListRoutes
 from connserver.cluster.admin_api.topology import FinishUpgrade
@@ -57,9 +56,6 @@ FORCE_WORD: Final = "force"
 """What the developer types to load a version that was refused because it harms data."""
 
 T = TypeVar("T")
-
-_roll_out_locally = partial(roll_out, check_backups=False)
-"""The nodes of `dev` share one Python environment, so backups would only repeat their primary's dry run."""
 
 
 class NotServed(ClusterError):
@@ -323,7 +319,7 @@ class Reloader:
             for name in names:
                 change = Change(action="rollback", name=name)
                 approve = partial(_refuse_losses, name, ["rollback", name])
-                _roll_out_locally(admin, change, all_groups(admin), approve, show=self._report_scan)
+                roll_out(admin, change, all_groups(admin), approve, show=self._report_scan)
 
     def _sync(self, *forced: str) -> Synced:
         with self._connect() as admin:
@@ -369,7 +365,7 @@ def sync_plugins(
     changed: list[str] = []
     rollouts: dict[str, Rollout] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
-        changed.append(_roll_out_locally(admin, Change(action="detach", name=name), groups, show=show).name)
+        changed.append(roll_out(admin, Change(action="detach", name=name), groups, show=show).name)
     for name, folder in folders.items():
         package = packages[name]
         source = str(folder.resolve())
@@ -386,7 +382,7 @@ def sync_plugins(
         outdated = [plugin for plugin in copies if (plugin.digest, plugin.folder) != (package.digest, source)]
         if not copies:
             approve = partial(_refuse_losses, name, ["attach", source], allow_harm=change.allow_harm)
-            rollouts[name] = _roll_out_locally(
+            rollouts[name] = roll_out(
                 admin, replace(change, action="attach", name=""), groups, approve, show=show
             )
         elif outdated:
@@ -394,7 +390,7 @@ def sync_plugins(
             approve = partial(
                 _refuse_losses, name, ["reload", name, *path], allow_harm=change.allow_harm, can_ask=can_ask
             )
-            rollouts[name] = _roll_out_locally(
+            rollouts[name] = roll_out(
                 admin, change, [plugin.group for plugin in outdated], approve, show=show
             )
         if not copies or any(plugin.digest != package.digest for plugin in outdated):

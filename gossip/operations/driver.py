@@ -22,6 +22,7 @@ from gossip.admin.replica_commands import Log
 from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 from gossip.operations.nodes import move_steps, node_steps
+from gossip.operations.plugins import plugin_steps
 from gossip.operations.reported import task_steps, worker_steps
 from gossip.operations.rollouts import apply_steps, upgrade_steps
 from gossip.operations.split import split_steps
@@ -34,6 +35,7 @@ SOURCES: Final[tuple[Callable[[Observation], Iterable[Step]], ...]] = (
     apply_steps,
     move_steps,
     split_steps,
+    plugin_steps,
     worker_steps,
 )
 """Every kind of operation, in the order in which `status` lists them."""

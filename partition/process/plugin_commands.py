@@ -1,4 +1,4 @@
-"""Executes the admin commands that list, check, preload or change the plugins of a group.
+"""Executes the admin commands that list, claim, check, preload or change the plugins of a group.
 
 The group keeps serving meanwhile: plugins are tested in a separate process and loaded in a thread, and only
 the switch happens in the event loop, between two calls. A change is answered when the switch has committed.
@@ -8,43 +8,56 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver import telemetry
+from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.plugins import (
     ChangePlugin,
     CheckPluginChange,
     ListGroupPlugins,
     PluginChanged,
     PreloadPluginChange,
+    RecordPluginChange,
 )
 from connserver.cluster.admin_api.server import parse_request
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable, Unsupported
+from connserver.cluster.plugin_changes import WITHDRAWN, ChangeRecord, require_unfenced
+from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, PluginsChanged, Retryable
 from connserver.plugin.imports.packages import PluginPackage
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.kernel.handlers.effects import Background
 from partition.objects.memory import MemoryLimit
 from partition.objects.schema.kinds import Kinds
 from partition.objects.store import Store
+from partition.process.deferred_check import DeferredCheck
 from partition.process.memory import free_unloaded_plugins
 from partition.process.polled_command import PolledCommand
 from partition.process.promotion import ActivePrimary
 from partition.serving.backup import Backup
+from partition.serving.commands.ownership import require_stamp
 from partition.versions.compatibility.fixed_options import refuse_changed_options, remember_options
+from partition.versions.compatibility.sampling import Depth
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.live_scan import LiveScan
 from partition.versions.loading import LoadedPlugins
 from partition.versions.planning import PlannedChange, PluginChange
 from partition.versions.version_manager import VersionManager
 
-PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, PreloadPluginChange, ChangePlugin)
+PLUGIN_REQUESTS: Final = (
+    ListGroupPlugins,
+    RecordPluginChange,
+    CheckPluginChange,
+    PreloadPluginChange,
+    ChangePlugin,
+)
 PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
 
 INDEX_BATCH_OBJECTS = 256
@@ -70,6 +83,16 @@ class _Check(Struct):
     """Kept for the switch, because transactions wait from the first group's switch until the last one's."""
     beside: tuple[PluginPackage, ...] = ()
     """The running imports at that time. Losing the primary's role can replace them."""
+
+    def is_announced_by(self, announcement: PluginChange) -> bool:
+        return self.plan.name == announcement.name and self.change.code == announcement.code
+
+
+class _Step(Struct, frozen=True):
+    """The check, preload or switch that a worker is executing."""
+
+    change: PluginChange
+    command: PolledCommand
 
 
 class PluginCommands:
@@ -107,11 +130,13 @@ class PluginCommands:
         self._reply = reply
         self._refused = refused
         self._changed = changed
-        self._running: PolledCommand | None = None
+        self._running: _Step | None = None
         self._unload_timer: asyncio.TimerHandle | None = None
         self._imported: set[str] = set()
         """The digests of the last plugin set that was imported for a change."""
         self._check: _Check | None = None
+        self._deferred: dict[str, DeferredCheck] = {}
+        """By plugin, the check that has followed its last switch."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def execute(self, message: AdminRequest) -> None:
@@ -123,18 +148,27 @@ class PluginCommands:
             if isinstance(request, ListGroupPlugins):
                 self._list(message, request)
                 return
+            if isinstance(request, RecordPluginChange):
+                self._run_in_turn(
+                    message, lambda active: request.encode_result(self._record(active, request))
+                )
+                return
             assert isinstance(request, CheckPluginChange | ChangePlugin)
             change = PluginChange.of(request)
-        except ValueError as error:
-            self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
+            self._require_unfenced(change.record)
+        except (ClusterError, ValueError) as error:
+            self._refuse(message, error if isinstance(error, ClusterError) else ClusterError(str(error)))
             return
         if self._running is None:
-            self._running = PolledCommand(self._loop, message, self._reply)
-            self._start(self._apply_change(self._running, request, change))
+            self._running = _Step(change, PolledCommand(self._loop, message, self._reply))
+            self._start(self._apply_change(self._running.command, request, change))
             return
-        is_poll = self._running.resume(message)
-        if not is_poll:
-            self._refuse_concurrent(message, change, self._running)
+        is_poll = self._running.command.resume(message)
+        if is_poll:
+            return
+        if _urgency(change) > _urgency(self._running.change):  # its retry then gets through
+            self._running.command.cancel(PluginLoadError("a rollback has cancelled the check"))
+        self._refuse(message, self._busy_with(self._running))
 
     def _list(self, message: AdminRequest, request: ListGroupPlugins) -> None:
         backup = self._backup()
@@ -144,21 +178,58 @@ class PluginCommands:
             is_changing=self._running is not None,
             rewriting=active.primary.group.scheduler.rewrites.remaining() if active else 0,
         )
+        plugins = replace(plugins, deferred=[each.findings for each in self._deferred.values()])
+        if self._level() < FeatureLevel.DEPARTURES:
+            plugins = replace(plugins, changes=None)
         self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
 
-    def _refuse_concurrent(self, message: AdminRequest, change: PluginChange, running: PolledCommand) -> None:
-        """Refuse a second change. A rollback also cancels a long check, so that its retry gets through."""
-        running_action = running.message.arguments["action"]
-        takes_precedence = change.action == "rollback" and running_action != "rollback"
-        if takes_precedence and running.progress and not running.cancellation:
-            running.cancellation = "a rollback has cancelled the check"
-        age_s = self._loop.time() - running.started_at
-        reason = (
-            f"a step of a plugin {running_action} has been in progress on this "
+    def _busy_with(self, step: _Step) -> Retryable:
+        age_s = self._loop.time() - step.command.started_at
+        return Retryable(
+            f"a step of a plugin {step.change.action} has been in progress on this "
             f"worker for {age_s:.0f} s, perhaps for an earlier command that timed out. It ends by "
             f"itself; check `cs-cluster plugin list`, and {TRY_AGAIN}"
         )
-        self._refuse(message, Retryable(reason))
+
+    def _run_in_turn(self, message: AdminRequest, operate: Callable[[ActivePrimary], object]) -> None:
+        """Run a function between two calls, and send its result once it has committed. Raises Retryable."""
+        active = self._active()
+        if active is None:
+            raise Retryable(NO_LONGER_PRIMARY)
+
+        def run() -> object:
+            require_stamp(message.arguments, active.primary.group)
+            self._loop.call_soon(self._changed)
+            return operate(active)
+
+        active.primary.run_command(message.number, run)
+
+    def _require_unfenced(self, record: ChangeRecord | None) -> None:
+        if record is not None:
+            require_unfenced(record, self._versions.current.plugin_set.changes)
+
+    def _record(self, active: ActivePrimary, request: RecordPluginChange) -> Empty:
+        claim = request.record
+        self._require_unfenced(claim)
+        if request.revision not in (None, self._versions.current.plugin_set.revision):
+            raise PluginsChanged.because("the plugins were changed")
+        step = self._running
+        if step and step.change.record and claim.fences(step.change.record):
+            is_update = claim.action != "rollback" and claim.state != WITHDRAWN
+            if is_update and step.change.action == "rollback":
+                raise self._busy_with(step)
+        group = active.primary.group
+        self._versions.store_claim(claim, group.store, group.system_objects)
+        self._end_fenced_step()
+        return Empty()
+
+    def _end_fenced_step(self) -> None:
+        if self._running is None:
+            return
+        try:
+            self._require_unfenced(self._running.change.record)
+        except PluginsChanged as error:
+            self._running.command.abandon(error)
 
     def complete_indexes(self) -> None:
         """Build the search indexes in the background, as far as they fit. Only searches wait for that."""
@@ -182,13 +253,18 @@ class PluginCommands:
         task.add_done_callback(self._tasks.discard)
 
     async def _load(self, load: Callable[[], None]) -> None:
+        former = self._versions.current
         try:
             await asyncio.to_thread(load)
         except PluginLoadError as error:
             log.error("plugin.refused", error=str(error))
             self._refused(str(error))
             return
-        kinds = self._versions.current.table.kinds
+        self._end_fenced_step()
+        current = self._versions.current
+        if current.table is former.table and current.plugin_set.revision == former.plugin_set.revision:
+            return  # only a claim has changed
+        kinds = current.table.kinds
         await self._read_indexes(kinds)
         backup = self._backup()
         if backup is not None and self._active() is None:
@@ -215,12 +291,12 @@ class PluginCommands:
                 self._forget_check()
                 self._unload()  # an abandoned version must not count against this one's memory
                 if self._active():
-                    plan = (await self._checked(change)).plan
+                    plan = (await self._checked(command, change)).plan
                 else:
-                    plan = await self._plan(change, None)
+                    plan = await self._plan(command, change, None)
             if message := await command.finish():
                 self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
-        except (PluginLoadError, Retryable) as error:
+        except (PluginLoadError, PluginsChanged, Retryable) as error:
             self._forget_check()
             if message := await command.finish():
                 self._refuse(message, error if isinstance(error, ClusterError) else ClusterError(str(error)))
@@ -236,7 +312,7 @@ class PluginCommands:
         """A primary also builds indexes and tests its latest writes, before any group switches."""
         check = None
         if self._active():
-            check = await self._checked(change)
+            check = await self._checked(command, change)
             plan = check.plan
         else:
             plan = await self._untested_plan(change)
@@ -253,10 +329,12 @@ class PluginCommands:
     async def _change(self, command: PolledCommand, request: ChangePlugin, change: PluginChange) -> None:
         check = None
         if change.action == "announce":
-            # It only lets the running version read more, and leaves the check for the switch.
+            # It only lets the running version read more, and leaves its own check for the switch.
             plan = await self._untested_plan(change)
+            if self._check and not self._check.is_announced_by(change):
+                self._forget_check()  # that plan lacks this announcement, and would overwrite it
         else:
-            check = await self._checked(change)
+            check = await self._checked(command, change)
             plan = check.plan
         if check and check.preloaded and check.beside == self._versions.current.packages:
             new = check.preloaded
@@ -267,15 +345,13 @@ class PluginCommands:
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
         message = await command.finish()
-        active = self._active()
-        if message is None or active is None:
+        if message is None:
             raise Retryable(NO_LONGER_PRIMARY)
         if check is not None and check.scan.values.store is not self._store():
             # The worker has loaded its state again, so the scan has not seen the latest writes.
             raise Retryable(NO_LONGER_PRIMARY)
-        active.primary.run_command(
-            message.number,
-            lambda: request.encode_result(self._switch(active, plan, new, check, request.accepted)),
+        self._run_in_turn(
+            message, lambda active: request.encode_result(self._switch(active, plan, new, check, request))
         )
 
     async def _import(self, plan: PlannedChange) -> LoadedPlugins:
@@ -345,26 +421,31 @@ class PluginCommands:
         group = self._versions.plan_input(self._store(), with_objects=False)
         return await asyncio.to_thread(self._versions.untested_plan, change, group.plugin_set, group.code)
 
-    async def _plan(self, change: PluginChange, scan: LiveScan | None) -> PlannedChange:
+    async def _plan(
+        self, command: PolledCommand, change: PluginChange, scan: LiveScan | None
+    ) -> PlannedChange:
         """Without a scan, only test that this node can load the plugins."""
         group = self._versions.plan_input(self._store(), with_objects=scan is not None)
         spare = self._memory.spare() if self._memory else None
         read = scan.batches if scan else lambda scope: ()
-        return await asyncio.to_thread(self._versions.plan, change, group, read, spare, self._level)
+        planning = asyncio.to_thread(self._versions.plan, change, group, read, spare, self._level)
+        return await command.unless_cancelled(planning)
 
-    async def _checked(self, change: PluginChange) -> _Check:
+    async def _checked(self, command: PolledCommand, change: PluginChange) -> _Check:
         """Check a change, unless the preceding check was of this very change."""
-        key = replace(change, revision=None)
+        key = change.as_checked()
         check = self._check
         store = self._store()
         if check is not None and check.change == key and check.scan.values.store is store:
             revision = self._versions.current.plugin_set.revision
             if check.plan.before.revision == revision and change.revision in (None, revision):
+                check.scan.report = partial(self._report, command)
                 return check
         self._forget_check()
-        scan = LiveScan(GroupValues(store, self._versions.current.table, self._awaited_work), self._report)
+        values = GroupValues(store, self._versions.current.table, self._awaited_work)
+        scan = LiveScan(values, partial(self._report, command))
         try:
-            plan = await self._plan(change, scan)
+            plan = await self._plan(command, change, scan)
             plan = replace(plan, result=await scan.named(plan.result))
             self._check = _Check(key, plan, scan, self._loop.call_later(CHECK_KEPT_S, self._expire_check))
             return self._check
@@ -376,11 +457,10 @@ class PluginCommands:
         active = self._active()
         return active.primary.group.background_work.awaited.values() if active else ()
 
-    def _report(self, progress: str) -> None:
-        assert self._running is not None
+    def _report(self, command: PolledCommand, progress: str) -> None:
         if self._active() is None:
             raise Retryable(NO_LONGER_PRIMARY)
-        self._running.report(progress)
+        command.report(progress)
 
     def _expire_check(self) -> None:
         if self._running is None:
@@ -401,10 +481,11 @@ class PluginCommands:
         plan: PlannedChange,
         new: LoadedPlugins,
         check: _Check | None,
-        accepted: Container[str],
+        request: ChangePlugin,
     ) -> PluginChanged:
         """Activate the new plugins. Runs between two calls of the primary."""
         group = active.primary.group
+        self._require_unfenced(request.record)
         if self._versions.current.plugin_set.revision != plan.before.revision:
             raise ClusterError(
                 "the group's plugins were changed concurrently; check `cs-cluster plugin list` and try again"
@@ -417,17 +498,34 @@ class PluginCommands:
                 self._forget_check()
                 fixed = remember_options(plan.before.fixed, self._versions.current.table)
                 refuse_changed_options(new.table, fixed, group.store.counts(), time.time())
-                plan = check.scan.conclude(plan, accepted, check.scan.values.remaining())
+                plan = check.scan.conclude(plan, request.accepted, check.scan.values.remaining())
         except PluginLoadError as error:
             raise ClusterError(str(error)) from None
+        recorded = replace(new.plugin_set, changes=self._versions.current.plugin_set.changes)
+        if check is not None:
+            self._defer_check(active, plan, check.scan.values)
+            if request.record is None:
+                recorded = recorded.without_claims(plan.name)
+            else:
+                recorded = recorded.with_applied(request.record)
+        new = replace(new, plugin_set=recorded)
         # The plugin set is written first: converting objects can take several log entries, and after a crash
         # between them, the old plugins could not read the converted objects.
         result = self._versions.switch(plan, new, group.store, group.system_objects)
         active.use(new)
         self._log_plugin_set("plugins.switched")
-        self._loop.call_soon(self._changed)
         self._loop.call_soon(self.complete_indexes)
         return result
+
+    def _defer_check(self, active: ActivePrimary, plan: PlannedChange, values: GroupValues) -> None:
+        """Just before a switch, take the snapshot for what its check has left out."""
+        self._deferred.pop(plan.name, None)
+        if not plan.deferred:
+            return
+        group = active.primary.group
+        check = DeferredCheck(self._versions, plan, lambda: self._active() is not None)
+        self._deferred[plan.name] = check
+        self._start(check.run(self._versions.plan_input(group.store), values, group.scheduler.rewrites))
 
     def _log_plugin_set(self, event: str) -> None:
         plugin_set = self._versions.current.plugin_set
@@ -436,6 +534,12 @@ class PluginCommands:
     def _refuse(self, message: AdminRequest, error: ClusterError) -> None:
         log.warning("plugins.refused", command=message.command, error=str(error))
         self._reply(AdminReply.failure(message.number, error))
+
+
+def _urgency(change: PluginChange) -> int:
+    if change.action != "rollback":
+        return 0
+    return 2 if change.depth is Depth.SAMPLE else 1
 
 
 def _is_near_limit(memory: MemoryLimit) -> bool:

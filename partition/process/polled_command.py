@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar
 
 from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import PluginLoadError, StillChecking
+from connserver.errors import PluginLoadError, PluginsChanged, StillChecking
 
 REPORT_INTERVAL_S = 1.0
 ABANDONED_AFTER_S = 5.0
 
 ABANDONED: Final = "the command has stopped waiting for its check"
+
+T = TypeVar("T")
 
 
 class PolledCommand:
@@ -25,8 +27,8 @@ class PolledCommand:
         self.message = message
         self.started_at = loop.time()
         self.progress = ""
-        self.cancellation = ""
-        """Why the next `report` raises."""
+        self._cancellation: asyncio.Future[PluginLoadError | PluginsChanged] = loop.create_future()
+        self._accepts_requests = True
         self._reply = reply
         self._is_awaited = asyncio.Event()
         self._is_awaited.set()
@@ -35,17 +37,40 @@ class PolledCommand:
     def resume(self, message: AdminRequest) -> bool:
         """Take over a request if it repeats the one that has had the last progress."""
         is_same = (message.command, message.arguments) == (self.message.command, self.message.arguments)
-        if not is_same or self._is_awaited.is_set() or self.cancellation == ABANDONED:
+        if not is_same or self._is_awaited.is_set() or not self._accepts_requests:
             return False
         self.message = message
         self._is_awaited.set()
         return True
 
+    def cancel(self, error: PluginLoadError | PluginsChanged) -> None:
+        """Make `report` and `unless_cancelled` raise this error."""
+        if not self._cancellation.done():
+            self._cancellation.set_result(error)
+
+    def abandon(self, error: PluginLoadError | PluginsChanged) -> None:
+        """Cancel the command, and wait for no further request."""
+        self._accepts_requests = False
+        self.cancel(error)
+
     def report(self, progress: str) -> None:
-        """Set the progress, or raise PluginLoadError if the command is cancelled."""
-        if self.cancellation:
-            raise PluginLoadError(self.cancellation)
+        """Set the progress, or raise if the command is cancelled."""
+        self._raise_if_cancelled()
         self.progress = progress
+
+    async def unless_cancelled(self, work: Awaitable[T]) -> T:
+        """Await a thread, but leave it behind if the command is cancelled: a migration can hang in it."""
+        task = asyncio.ensure_future(work)
+        outcomes: list[asyncio.Future[Any]] = [task, self._cancellation]
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+        if not task.done():
+            task.cancel()
+            self._raise_if_cancelled()
+        return task.result()
+
+    def _raise_if_cancelled(self) -> None:
+        if self._cancellation.done():
+            raise self._cancellation.result()
 
     async def _report_progress(self) -> None:
         while await self._wait_for_request():
@@ -56,12 +81,12 @@ class PolledCommand:
                 self._reply(AdminReply.failure(self.message.number, progress))
 
     async def _wait_for_request(self) -> bool:
-        if not self._is_awaited.is_set() and self.cancellation != ABANDONED:
+        if not self._is_awaited.is_set() and self._accepts_requests:
             try:
                 async with asyncio.timeout(ABANDONED_AFTER_S):
                     await self._is_awaited.wait()
             except TimeoutError:
-                self.cancellation = ABANDONED
+                self.abandon(PluginLoadError(ABANDONED))
         return self._is_awaited.is_set()
 
     async def finish(self) -> AdminRequest | None:

@@ -38,6 +38,7 @@ from partition.versions.plugin_set import (
     CODE,
     PLUGIN_SET_KIND,
     PluginSet,
+    plugin_set_oid,
     read_code,
     read_plugin_set,
     write_plugin_set,
@@ -69,7 +70,7 @@ def regrouped(
     * `is_split`: whether their cluster started with fewer groups.
 
     Raises ClusterError if the groups cannot change. Unchanged groups keep their plugins, and quarantined
-    callbacks stay quarantined.
+    callbacks stay quarantined. Claims on plugins are withdrawn, because each update's restore point has one.
     """
     store = Store()
     store.load(stored)
@@ -105,7 +106,9 @@ def regrouped(
         if not is_same:
             plugin_set = _common_plugins(store, before, code, previous)
             if plugin_set is not None:
-                write_plugin_set(objects, first, plugin_set, code)
+                write_plugin_set(objects, first, plugin_set.without_claims(), code)
+        elif (kept := read_plugin_set(store, first)) and kept.changes:
+            objects.write(plugin_set_oid(first), PLUGIN_SET_KIND, kept.without_claims().fields())
         outbox = Outbox(objects, first, unserved_s=lambda group: None)
         for body in calls.get(group, ()):
             outbox.send(group, body)

@@ -133,6 +133,8 @@ def _operations(group: Group) -> list[OperationRecord]:
     operations = erasure_steps(group.group, group.session_services.erasures.describe(""))
     if remaining := group.scheduler.rewrites.remaining():
         text = f"rewriting {counted(remaining, 'object')}"
+        if group.scheduler.rewrites.awaited_checks:
+            text = f"completing its check, and then {text}"
         operations.append(OperationRecord("rollback", f"group {group.group}", 1, 1, text))
     if group.group == 0 and (replay := group.replayer.progress) is not None:
         text = f"applying {counted(replay.total, 'later fact')} again, before players can log in"

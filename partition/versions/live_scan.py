@@ -19,6 +19,7 @@ from connserver.limits import STALLED_LOAN_S
 from connserver.plugin.impacts import MAX_AFFECTED, Impact, totals
 from connserver.plugin.reset_fields import distinct
 from partition.declared.plugin_table import PluginTable
+from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.scan import Item, Scan, ScanResult, Scope
 from partition.versions.compatibility.values import GroupValues
@@ -44,13 +45,13 @@ class LiveScan:
     def __init__(self, values: GroupValues, report: Callable[[str], None]) -> None:
         self.values = values
         self._loop = asyncio.get_running_loop()
-        self._report = report
+        self.report = report
         self._scan: Scan | None = None
-        self._tested = 0
+        self.tested = 0
 
-    def batches(self, scope: Scope) -> Iterator[list[Item]]:
-        """Yield all items of the scope. Call it in a thread."""
-        items = self.values.all(scope)
+    def batches(self, scope: Scope, snapshot: ImageSnapshot | None = None) -> Iterator[list[Item]]:
+        """Yield all items of the scope, as they are now or in an earlier snapshot. Call it in a thread."""
+        items = self.values.all(scope) if snapshot is None else self.values.in_snapshot(scope, snapshot)
         count = 1
         while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items, count), self._loop).result():
             started = time.monotonic()
@@ -67,9 +68,9 @@ class LiveScan:
             size += len(item.image.data or b"")
             if len(batch) >= count or size >= BATCH_BYTES or time.monotonic() > deadline:
                 break
-        total = max(self.values.total, self._tested)
-        self._report(f"{self._tested:,} of {total:,} objects" if batch else "counting other affected data")
-        self._tested += len(batch)
+        total = max(self.values.total, self.tested)
+        self.report(f"{self.tested:,} of {total:,} objects" if batch else "counting other affected data")
+        self.tested += len(batch)
         return batch
 
     async def named(self, result: ScanResult) -> ScanResult:
@@ -94,7 +95,7 @@ class LiveScan:
             may_wait = is_last and time.monotonic() < give_up_at
             if has_caught_up and not (may_wait and self.values.awaits_write_back):
                 return
-            self._report("objects that were written meanwhile")
+            self.report("objects that were written meanwhile")
             await asyncio.sleep(0.001)
 
     def _test_slice(self, scan: Scan) -> bool:

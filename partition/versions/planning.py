@@ -13,11 +13,13 @@ from connserver.cluster.admin_api.plugins import (
     PluginPlan,
     ResetFieldRow,
 )
-from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
+from connserver.cluster.plugin_changes import ChangeRecord
+from connserver.errors import TRY_AGAIN, PluginLoadError, PluginsChanged, Retryable
 from connserver.protocol.records import convert
 from partition.declared.plugin_table import PluginTable
 from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions.compatibility.declarations import Declarations
+from partition.versions.compatibility.sampling import Depth
 from partition.versions.compatibility.scan import ScanResult
 from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.dry_load import Loaded
@@ -33,7 +35,8 @@ class PluginChange(Struct, frozen=True):
     and gives it the migrations of the version to which other groups are about to switch.
 
     `code` is the package of a new version, which was read from `folder`. `revision` is that of the plugin set
-    against which the command was checked, or None if it was not checked.
+    against which the command was checked, or None if it was not checked. Dry runs and the commands of
+    release 0.8.0 have no `record`.
     """
 
     action: str
@@ -42,6 +45,8 @@ class PluginChange(Struct, frozen=True):
     folder: str
     timeout_ms: int | None
     revision: int | None
+    record: ChangeRecord | None = None
+    depth: Depth = Depth.FULL
 
     @classmethod
     def of(cls, request: CheckPluginChange | ChangePlugin) -> PluginChange:
@@ -52,15 +57,29 @@ class PluginChange(Struct, frozen=True):
         if request.action != "announce" and bool(request.code) != needs_code:
             raise ValueError("`code` is required for attach and reload, and not allowed for other actions")
         return cls(
-            request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
+            request.action,
+            request.name,
+            request.code,
+            request.folder,
+            request.timeout_ms,
+            request.revision,
+            request.record,
+            Depth(request.depth),
         )
 
+    def as_checked(self) -> PluginChange:
+        """Return the change without what can differ between its check and its switch."""
+        record = replace(self.record, mark="") if self.record else None
+        return replace(self, revision=None, record=record)
+
     def require_revision(self, revision: int) -> None:
-        """Raise Retryable or PluginLoadError if the change was checked against another plugin set."""
+        """Raise ClusterError or PluginLoadError if the change was checked against another plugin set."""
         if self.revision is None or self.revision == revision:
             return
         if self.revision > revision:
             raise Retryable(f"this replica has not applied the last plugin change yet: {TRY_AGAIN}")
+        if self.record is not None:
+            raise PluginsChanged.because("the plugins were changed")
         raise PluginLoadError(
             f"the plugins were changed by another command (revision {revision}, expected "
             f"{self.revision}); check `cs-cluster plugin list` and try again"
@@ -72,10 +91,12 @@ class PluginChange(Struct, frozen=True):
         """Return the changed plugin's name and the new set. New code is staged, and added to `code`."""
         if self.action == "detach":
             return self.name, before.detached(self.name)
+        target = self.record.digest if self.record else ""
         if self.action == "rollback":
-            return self.name, before.rolled_back(self.name)
-        if not self.code:  # it announces the previous version, whose code the group has
-            return self.name, before.with_source(self.name)
+            return self.name, before.rolled_back(self.name, target)
+        if not self.code:  # it announces a rollback, whose code the group has
+            plugin = before.find(self.name)
+            return self.name, before.with_source(self.name, plugin.stored(target) if plugin else None)
         copy = loader.stage(self.code, self.folder)
         name = copy.manifest.name
         code[copy.digest] = self.code
@@ -86,7 +107,8 @@ class PluginChange(Struct, frozen=True):
             return name, before.with_source(name, version)
         if name != self.name:
             raise PluginLoadError(f"{self.folder} contains plugin {name}, not {self.name}")
-        return name, before.reloaded(name, version, self.timeout_ms)
+        baseline = self.record.was_digest if self.record else ""
+        return name, before.reloaded(name, version, self.timeout_ms, baseline)
 
 
 class PlanInput(Struct, frozen=True):
@@ -114,6 +136,7 @@ class PlannedChange(Struct, frozen=True):
     result: ScanResult = ScanResult()
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
     is_rollback: bool = False
+    deferred: int = 0
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
@@ -136,6 +159,7 @@ class PlannedChange(Struct, frozen=True):
             canary_impacts=[ImpactRow(**asdict(impact)) for impact in result.canary_impacts],
             needs_announcement=result.has_new_migrations,
             raises_schema=result.raises_schema,
+            deferred=self.deferred,
         )
 
     def checked(
@@ -161,6 +185,7 @@ class PlannedChange(Struct, frozen=True):
             self,
             plugin_set=after,
             tests_values=bool(loaded.scope.kinds),
+            deferred=loaded.scope.deferred,
             result=result,
             shorter_kept_s=tuple(shorter),
         )

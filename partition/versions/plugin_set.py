@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import Struct, convert
+from msgspec.structs import asdict, replace
 
 from connserver.cluster.messages import Image
+from connserver.cluster.plugin_changes import APPLIED, WITHDRAWN, ChangeRecord
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
@@ -49,6 +50,8 @@ class AttachedPlugin(Struct, frozen=True):
     can be migrated back. It was rolled back, or other groups have switched to it and announced that. `newer`
     is the latest source, and `earlier_sources` has the others, oldest first.
 
+    If `previous` was a canary that never reached all groups, `baseline` is the version that the others ran.
+
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -58,12 +61,17 @@ class AttachedPlugin(Struct, frozen=True):
     previous: Version | None = None
     newer: Version | None = None
     earlier_sources: tuple[Version, ...] = ()
+    baseline: Version | None = None
 
     @property
     def versions(self) -> tuple[Version, ...]:
         """The versions whose code is stored."""
-        versions = (self.chosen, self.previous, self.newer, *self.earlier_sources)
+        versions = (self.chosen, self.previous, self.baseline, self.newer, *self.earlier_sources)
         return tuple(version for version in versions if version is not None)
+
+    def stored(self, digest: str) -> Version | None:
+        """Return the version with this digest, if its code is stored."""
+        return next((version for version in self.versions if version.digest == digest), None)
 
     @property
     def migration_sources(self) -> tuple[Version, ...]:
@@ -83,6 +91,8 @@ class AttachedPlugin(Struct, frozen=True):
         }
         if self.earlier_sources:
             fields["lenders"] = [each.fields() for each in self.earlier_sources]
+        if self.baseline:
+            fields["baseline"] = self.baseline.fields()
         return fields
 
 
@@ -95,6 +105,8 @@ class PluginSet(Struct, frozen=True):
 
     `legacy` holds the digests of the versions that a release before 0.6.0 stored. It is None if the stored
     set does not say; `PluginLoader.load` then infers it.
+
+    `changes` holds the records of `connserver.cluster.plugin_changes`. A claim keeps the revision.
     """
 
     revision: int = 0
@@ -103,10 +115,16 @@ class PluginSet(Struct, frozen=True):
     fixed: FixedOptions = {}
     legacy: frozenset[str] | None = frozenset()
     declarations: bytes = b""
+    changes: tuple[ChangeRecord, ...] = ()
 
     def find(self, name: str) -> AttachedPlugin | None:
         """The attached plugin of this name, if any."""
         return next((plugin for plugin in self.plugins if plugin.name == name), None)
+
+    def digest_of(self, name: str) -> str:
+        """The digest of the version that runs, or "" if the plugin is not attached."""
+        plugin = self.find(name)
+        return plugin.chosen.digest if plugin else ""
 
     @property
     def digests(self) -> set[str]:
@@ -142,29 +160,40 @@ class PluginSet(Struct, frozen=True):
         self._attached(name)
         return self._with(tuple(plugin for plugin in self.plugins if plugin.name != name))
 
-    def reloaded(self, name: str, version: Version, timeout_ms: int | None = None) -> PluginSet:
+    def reloaded(
+        self, name: str, version: Version, timeout_ms: int | None = None, baseline: str = ""
+    ) -> PluginSet:
         """Return the set with another version of a plugin. The current version is kept for `rollback`.
 
         The same code from another folder only changes the folder from which the next reload reads.
+        `baseline` is the digest of the version from which the whole change has started.
         """
         plugin = self._attached(name)
         if version == plugin.chosen and timeout_ms in (None, plugin.timeout_ms):
             raise PluginLoadError(
                 f"plugin {name} {version.version} already runs with exactly this code ({version.digest[:8]})"
             )
-        previous = plugin.chosen if version.digest != plugin.chosen.digest else plugin.previous
-        new = replace(plugin, chosen=version, previous=previous, timeout_ms=timeout_ms or plugin.timeout_ms)
+        new = replace(plugin, chosen=version, timeout_ms=timeout_ms or plugin.timeout_ms)
+        if version.digest != plugin.chosen.digest:
+            is_kept_anyway = baseline in (version.digest, plugin.chosen.digest)
+            kept = None if is_kept_anyway else plugin.stored(baseline)
+            new = replace(new, previous=plugin.chosen, baseline=kept)
         return self._replaced(new)
 
-    def rolled_back(self, name: str) -> PluginSet:
-        """Return the set with a plugin's previous version.
+    def rolled_back(self, name: str, digest: str = "") -> PluginSet:
+        """Return the set with this stored version of a plugin, or else with its previous one.
 
         The current version is kept for its down migrations, and so that a second rollback returns to it.
         """
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
-        swapped = replace(plugin, chosen=plugin.previous, previous=plugin.chosen)
+        target = plugin.stored(digest) if digest else plugin.previous
+        if target is None or target == plugin.chosen:
+            raise PluginLoadError(
+                f"plugin {name} has no earlier version {digest[:8]}; see `cs-cluster plugin list`"
+            )
+        swapped = replace(plugin, chosen=target, previous=plugin.chosen, baseline=None)
         return self._replaced(swapped).with_source(name)
 
     def with_source(self, name: str, version: Version | None = None) -> PluginSet:
@@ -199,6 +228,27 @@ class PluginSet(Struct, frozen=True):
         )
         return replace(self, plugins=tuple(plugins))
 
+    def with_claim(self, claim: ChangeRecord) -> PluginSet:
+        """Return the same revision, in which this record replaces the plugin's earlier claim."""
+        kept = (each for each in self.changes if each.plugin != claim.plugin or each.state == APPLIED)
+        return replace(self, changes=(*kept, claim))
+
+    def with_applied(self, record: ChangeRecord) -> PluginSet:
+        """Return the same revision, which records the change that has just led to it."""
+        plugin = self.find(record.plugin)
+        if plugin and (former := plugin.baseline or plugin.previous):  # it can differ between groups
+            record = replace(record, was=former.version, was_digest=former.digest)
+        kept = (each for each in self.changes if each.plugin != record.plugin)
+        return replace(self, changes=(*kept, replace(record, state=APPLIED)))
+
+    def without_claims(self, name: str = "") -> PluginSet:
+        """Return the same revision, in which the claims on this plugin, or on all, are withdrawn."""
+        result = self
+        for each in self.changes:
+            if each.state != APPLIED and name in ("", each.plugin):
+                result = result.with_claim(replace(each, state=WITHDRAWN))
+        return result
+
     def _attached(self, name: str) -> AttachedPlugin:
         plugin = self.find(name)
         if plugin is None:
@@ -225,6 +275,8 @@ class PluginSet(Struct, frozen=True):
             fields["fixed"] = self.fixed
         if self.once_sensitive:
             fields["sensitive"] = sorted(self.once_sensitive)
+        if self.changes:
+            fields["changes"] = [asdict(each) for each in self.changes]
         return fields
 
     @classmethod
@@ -235,9 +287,9 @@ class PluginSet(Struct, frozen=True):
         fixed = fields.get("fixed", {})
         is_known = "legacy" in fields or RETENTIONS in fixed  # 0.6.0 was the first to store retentions
         legacy = frozenset(fields.get("legacy", ())) if is_known else None
-        return cls(
-            fields["revision"], plugins, once_sensitive, fixed, legacy, fields.get("declarations", b"")
-        )
+        declarations = fields.get("declarations", b"")
+        changes = convert(fields.get("changes", ()), tuple[ChangeRecord, ...])
+        return cls(fields["revision"], plugins, once_sensitive, fixed, legacy, declarations, changes)
 
     def check_invariants(self) -> None:
         """Assert that each plugin is attached once, and that its previous version has different code."""
@@ -257,6 +309,7 @@ def _attached_plugin(fields: Mapping[str, Any]) -> AttachedPlugin:
         previous=_version(fields["previous"]),
         newer=_version(fields["lender"]),
         earlier_sources=tuple(filter(None, map(_version, fields.get("lenders", ())))),
+        baseline=_version(fields.get("baseline")),
     )
 
 

@@ -38,6 +38,7 @@ from connserver.cluster.admin_api.plugins import (
 )
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
+from connserver.cluster.plugin_changes import ChangeRecord
 from connserver.config import ClusterConfig
 from connserver.config.plugin_manifest import check_needs
 from connserver.errors import PluginLoadError
@@ -52,7 +53,8 @@ from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions import dry_run
 from partition.versions.compatibility.declarations import Declarations, declarations_of
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
-from partition.versions.compatibility.scan import Item, Scope
+from partition.versions.compatibility.sampling import Depth
+from partition.versions.compatibility.scan import Item, ScanResult, Scope
 from partition.versions.compatibility.stored_data import StoredData, stored_data
 from partition.versions.dry_load import Load, MemoryBudget
 from partition.versions.impact.detached_worlds import remember_detached_worlds
@@ -298,8 +300,11 @@ class VersionManager:
         The loader has inferred that from evidence which the end of the upgrade or a reload removes.
         """
         self.current = self.current.with_legacy_recorded()
-        completed = replace(stored, legacy=self.current.plugin_set.legacy)
-        objects.write(plugin_set_oid(self._first_partition(store)), PLUGIN_SET_KIND, completed.fields())
+        self._write_fields(replace(stored, legacy=self.current.plugin_set.legacy), store, objects)
+
+    def _write_fields(self, plugin_set: PluginSet, store: Store, objects: SystemObjects) -> None:
+        """Store a set that has the same code as the stored one."""
+        objects.write(plugin_set_oid(self._first_partition(store)), PLUGIN_SET_KIND, plugin_set.fields())
         self._last_image = self._plugin_set_image(store)
 
     def _write_plugin_set(
@@ -316,6 +321,11 @@ class VersionManager:
         self._last_image = self._plugin_set_image(store)
 
     # --- changes by operators ---
+
+    def store_claim(self, claim: ChangeRecord, store: Store, objects: SystemObjects) -> None:
+        """Store the record of a change that has not switched this group, in this turn."""
+        self._current = replace(self.current, plugin_set=self.current.plugin_set.with_claim(claim))
+        self._write_fields(self.current.plugin_set, store, objects)
 
     def plan_input(self, store: Store, *, with_objects: bool = True) -> PlanInput:
         """Collect what `plan` needs from the store."""
@@ -358,7 +368,7 @@ class VersionManager:
                 request = self._load_request(plan, copies, group.stored, spare)
             with dry_run.separate_process() as exchange:
                 run = dry_run.DryRun(exchange, copies)
-                loaded = run.load(replace(request, can_revert=can_revert))
+                loaded = run.load(replace(request, can_revert=can_revert, depth=change.depth))
                 if loaded is None:
                     return None
                 loaded.require_level(plan.name, level())
@@ -379,6 +389,19 @@ class VersionManager:
             tested = test(plan, can_revert=False)
         assert tested is not None
         return tested
+
+    def complete_check(
+        self, plan: PlannedChange, stored: StoredData, read: Callable[[Scope], Iterable[list[Item]]]
+    ) -> ScanResult:
+        """Test the values that `plan` has only sampled. Raises PluginLoadError. Call it in a thread."""
+        with self._lock:
+            copies = self._loader.staged(plan.plugin_set, plan.code)
+            request = self._load_request(plan, copies, stored, None)
+        with dry_run.separate_process() as exchange:
+            run = dry_run.DryRun(exchange, copies)
+            loaded = run.load(replace(request, depth=Depth.NEEDED))
+            assert loaded is not None
+            return run.scan(read(loaded.scope))
 
     def _load_request(
         self,
@@ -461,6 +484,8 @@ class VersionManager:
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
             is_changing=is_changing,
             rewriting=rewriting,
+            changes=list(self.current.plugin_set.changes),
+            deferred=[],
             group_count=0 if store is None else len(known_groups(store, self._initial_groups)),
             warnings=[self._with_source_folders(text) for text in self.current.table.warnings],
             legacy_notes=self.current.legacy_notes(),

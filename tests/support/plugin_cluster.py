@@ -1,4 +1,4 @@
-"""A fake cluster for tests of plugin changes."""
+"""A fake cluster for tests of plugin changes. Like one that 0.8.0 still runs in, it keeps no records."""
 
 from __future__ import annotations
 
@@ -60,6 +60,8 @@ class PluginCluster(FakeAdmin):
         self.first_partitions = even_groups(2).firsts
         self.group_count = 0
         """How many groups the workers know of."""
+        self.machine = ""
+        """The machine of all nodes, if they share one."""
         self.dead_nodes: set[str] = set()
         self.fixed_kinds: list[str] = []
         self.invisible: list[InvisibleField] = []
@@ -94,12 +96,16 @@ class PluginCluster(FakeAdmin):
     def set_worker(self, group: int, node: str, **fields: object) -> None:
         self.workers[group, node] = replace(self.workers[group, node], **fields)
 
+    def set_plugin(self, group: int, **fields: object) -> None:
+        self.plugins = [replace(row, **fields) if row.group == group else row for row in self.plugins]
+
     def set_folder(self, name: str, folder: object) -> None:
         self.plugins = [replace(row, folder=str(folder)) if row.name == name else row for row in self.plugins]
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "status":
             nodes = [node_status(name, "dead" if name in self.dead_nodes else "alive") for name in NODES]
+            nodes = [replace(node, machine=self.machine or node.name) for node in nodes]
             return cluster_status(nodes=nodes, processes=list(self.workers.values()), level=self.level)
         if command == "routes":
             firsts = enumerate(self.first_partitions)

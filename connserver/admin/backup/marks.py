@@ -50,11 +50,6 @@ def latest_mark(config: ClusterConfig) -> Mark | None:
     return marks[-1] if marks else None
 
 
-def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool = False) -> str:
-    """Save a restore point, and return what went wrong, or ""."""
-    return save_mark(admin, label, [], show, is_urgent=is_urgent).problem
-
-
 def save_mark(
     admin: Admin,
     label: str,

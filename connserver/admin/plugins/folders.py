@@ -15,10 +15,10 @@ from connserver.admin.plugins.change import (
     Change,
     all_groups,
     parse_groups,
-    preview,
     running_plugins,
 )
 from connserver.admin.plugins.consent import UNCHANGED
+from connserver.admin.plugins.group_checks import preview
 from connserver.cluster.admin_api.plugins import PluginRow
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, PluginLoadError

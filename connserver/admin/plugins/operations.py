@@ -17,19 +17,20 @@ from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.plugins.change import (
     Change,
-    Rollout,
     all_groups,
     parse_groups,
-    roll_out,
 )
 from connserver.admin.plugins.consent import Approve, Harm, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
+from connserver.admin.plugins.rollback_target import Choose
+from connserver.admin.plugins.rollout import Rollout, roll_out
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.plugins import (
     ClusterPlugins,
     InvisibleFieldRow,
     ListPlugins,
+    QuarantinedMethod,
     QuarantineReleased,
     ReleaseQuarantine,
 )
@@ -94,7 +95,7 @@ def attach_plugin(
         allow_harm=allow_harm,
     )
     approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
+    rollout = roll_out(admin, change, _selection(admin, groups), approve, show=show)
     if routes := rollout.unreachable_routes:
         warn(f"{', '.join(routes)}: served only when the plugin is attached to all groups")
     return _report("attach", rollout)
@@ -116,7 +117,7 @@ def reload_plugin(
     """Reload a plugin from `path`, or from its source directory."""
     change = dataclasses.replace(plan_reload(admin, name, path, groups, timeout_ms), allow_harm=allow_harm)
     approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
+    rollout = roll_out(admin, change, _selection(admin, groups), approve, show=show)
     return _report("reload", rollout)
 
 
@@ -126,12 +127,15 @@ def check_reload(
     name: Name,
     path: Name | None = None,
     groups: Name = "all",
+    complete: bool = True,
     *,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
-    """Report what `reload_plugin` would do, without changing anything."""
+    """Report what `reload_plugin` would do. A `complete` check also reads all that a reload only samples."""
     change = plan_reload(admin, name, path, groups, verb="reload --dry-run")
-    rollout = roll_out(admin, change, parse_groups(admin, groups), dry_run=True, show=show)
+    if complete:
+        change = dataclasses.replace(change, depth="full")
+    rollout = roll_out(admin, change, _selection(admin, groups), dry_run=True, show=show)
     return replace(_report("check", rollout), way_back=UNSET)
 
 
@@ -144,12 +148,22 @@ def roll_back_plugin(
     allow_harm: bool = False,
     *,
     approve: Approve | None = None,
+    choose: Choose | None = None,
+    switch_at_once: Callable[[int], bool] | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
-    """Switch a plugin to the version that ran before its last reload or rollback."""
+    """Switch a plugin to the version that ran before its last change; see `roll_out` for the questions."""
     change = Change(action="rollback", name=name, allow_harm=allow_harm)
     approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
+    rollout = roll_out(
+        admin,
+        change,
+        _selection(admin, groups),
+        approve,
+        choose=choose,
+        switch_at_once=switch_at_once,
+        show=show,
+    )
     return _report("rollback", rollout)
 
 
@@ -164,20 +178,26 @@ def detach_plugin(
 ) -> ChangeReport:
     """Detach a plugin. Its objects and timers are kept."""
     change = Change(action="detach", name=name)
-    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), approve, show=show))
+    return _report("detach", roll_out(admin, change, _selection(admin, groups), approve, show=show))
 
 
 @operation("plugin.release", OPERATOR, Effect.CHANGES)
 def release_quarantine(admin: Admin, incident: Name) -> QuarantineReleased:
     """Let the methods that were quarantined under an incident id run again."""
-    released = [
-        method
-        for group in all_groups(admin)
-        for method in admin.call(ReleaseQuarantine(group=group, incident=incident)).released
-    ]
+    released: list[QuarantinedMethod] = []
+
+    def release() -> None:
+        for group in all_groups(admin):
+            released.extend(admin.call(ReleaseQuarantine(group=group, incident=incident)).released)
+
+    admin.with_stamp(release)
     if not released:
         raise ClusterError(f"nothing is quarantined under {incident}; `cs-cluster status` shows what is")
     return QuarantineReleased(released)
+
+
+def _selection(admin: Admin, groups: str) -> list[int] | None:
+    return None if groups == "all" else parse_groups(admin, groups)
 
 
 def _report(action: str, rollout: Rollout) -> ChangeReport:

@@ -25,7 +25,10 @@ def count_rewrites(admin: Admin) -> int:
     total = 0
     for group in range(len(admin.groups)):
         with suppress(ClusterError):  # the steps that need this group report why it does not answer
-            total += with_retries(admin, group, partial(admin.call, ListGroupPlugins(group=group))).rewriting
+            plugin_set = with_retries(admin, group, partial(admin.call, ListGroupPlugins(group=group)))
+            total += plugin_set.rewriting
+            if plugin_set.rewriting:  # the rewrite follows these checks
+                total += sum(each.remaining for each in plugin_set.deferred)
     return total
 
 
@@ -37,7 +40,7 @@ def wait_for_rewrites(admin: Admin, show: Callable[[str], None]) -> None:
         remaining = count_rewrites(admin)
         if not remaining:
             return
-        progress = f"the last rollback has yet to rewrite {counted(remaining, 'object')}"
+        progress = f"the last rollback has yet to check or rewrite {counted(remaining, 'object')}"
         if remaining < fewest:
             fewest = remaining
             deadline = admin.clock.monotonic() + STALLED_S

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta
 
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.admin_api.base import REPLY_MARGIN_S, AdminRecord, Command, Empty, Request, RunsOn
+from connserver.cluster.plugin_changes import ChangeRecord
 from connserver.limits import ADMIN_PLUGIN_MS, PLUGIN_PACKED_BYTES
 from connserver.protocol.records import fallback
 from connserver.system import IMPORT_TIME_FACTOR
@@ -41,6 +42,8 @@ PluginPackage: TypeAlias = Annotated[
 PluginFolder: TypeAlias = Annotated[str, Meta(max_length=MAX_FOLDER_CHARS)]
 HandlerTimeoutMs: TypeAlias = Annotated[int, Meta(ge=10, le=60_000)]
 Revision: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 53)]
+CheckDepth: TypeAlias = Literal["full", "needed", "sample"]
+"""See `partition.versions.compatibility.sampling.Depth`."""
 
 # --- listing plugins ---
 
@@ -79,6 +82,30 @@ class ListPlugins(Request[ClusterPlugins]):
     command = Command("plugin.list", RunsOn.GOSSIP, mutates=False)
 
 
+class ImpactRow(AdminRecord):
+    """An `Impact`: stored data that a change deletes, harms or hides."""
+
+    text: str
+    noun: str
+    count: int
+    deletes: bool
+    is_partial: bool
+    harms: bool = fallback(False)
+    example: str = fallback("")
+    affected: tuple[str, ...] = fallback(())
+    asks: bool = fallback(False)
+
+
+class DeferredFindings(AdminRecord):
+    """The check that follows an urgent rollback. It ends with its `impacts`, or early with a `problem`."""
+
+    plugin: str
+    remaining: int = 0
+    """How many objects it has yet to test."""
+    impacts: list[ImpactRow] = []
+    problem: str = ""
+
+
 class GroupPlugins(AdminRecord):
     """The plugin set of a group. `revision` counts its changes."""
 
@@ -96,6 +123,9 @@ class GroupPlugins(AdminRecord):
     """How many objects the primary has yet to rewrite after a rollback."""
     group_count: int = fallback(0)
     """How many groups the worker knows of, including all that have split off from its own; 0 if unknown."""
+    changes: list[ChangeRecord] | None = fallback(None)
+    """None until the upgrade from 0.8.0 is finished. Until then, requests take no `record` and no `depth`."""
+    deferred: list[DeferredFindings] = fallback([])
 
 
 class ListGroupPlugins(Request[GroupPlugins]):
@@ -129,20 +159,6 @@ class ResetFieldRow(AdminRecord):
     is_removed: bool = fallback(False)
 
 
-class ImpactRow(AdminRecord):
-    """An `Impact`: stored data that a change deletes, harms or hides."""
-
-    text: str
-    noun: str
-    count: int
-    deletes: bool
-    is_partial: bool
-    harms: bool = fallback(False)
-    example: str = fallback("")
-    affected: tuple[str, ...] = fallback(())
-    asks: bool = fallback(False)
-
-
 class PluginPlan(AdminRecord):
     """A change that passed its check. It replaces the version `was` with `now`; "" means not attached."""
 
@@ -170,6 +186,8 @@ class PluginPlan(AdminRecord):
     """Whether the running version needs the new one's migrations to read what that sends."""
     raises_schema: bool = fallback(False)
     """Whether a kind gets a higher schema, whose number a rolled-back version may have used."""
+    deferred: int = fallback(0)
+    """How many objects a check of the depth "sample" leaves until after the switch."""
 
 
 class CheckPluginChange(Request[PluginPlan]):
@@ -187,6 +205,8 @@ class CheckPluginChange(Request[PluginPlan]):
     timeout_ms: HandlerTimeoutMs | None = None
     revision: Revision | None = None
     accepted: tuple[str, ...] = ()
+    record: ChangeRecord | None = None
+    depth: CheckDepth = "full"
 
 
 class PreloadPluginChange(CheckPluginChange):
@@ -227,6 +247,18 @@ class ChangePlugin(Request[PluginChanged]):
     """The revision that the change was checked against. The worker refuses it if there is a newer one."""
     accepted: tuple[str, ...] = ()
     """The `text` of each harm and the `key` of each reset that has the operator's consent, or ALL_HARM."""
+    record: ChangeRecord | None = None
+    """The command's claim, which also names the version that a rollback returns to."""
+    depth: CheckDepth = "full"
+
+
+class RecordPluginChange(Request[Empty]):
+    """Store or withdraw a claim. Raises PluginsChanged if it is fenced, or `revision` is outdated."""
+
+    command = Command("worker.plugin.record", RunsOn.PRIMARY, mutates=True)
+    group: int
+    record: ChangeRecord
+    revision: Revision | None = None
 
 
 # --- quarantine ---

@@ -17,7 +17,9 @@ const consents = [
 export const groupByPlugin = (rows) => {
   const plugins = new Map();
   for (const row of rows.filter(({ name }) => name)) {
-    const plugin = plugins.get(row.name) ?? { name: row.name, folder: row.folder, previous: row.previous, versions: new Map() };
+    const plugin = plugins.get(row.name) ?? { name: row.name, folder: row.folder, previous: row.previous, isUniform: true, versions: new Map() };
+    if (row.previous !== plugin.previous) plugin.isUniform = false;
+    plugin.previous ||= row.previous;
     const key = `${row.version} ${row.digest} ${row.state ?? ""}`;
     const version = plugin.versions.get(key) ?? { version: row.version, digest: row.digest, state: row.state ?? "attached", workers: [] };
     version.workers.push(`group ${row.group} on ${row.node}`);
@@ -51,14 +53,16 @@ const nameOf = (item) => (typeof item === "string" ? item : Object.values(item).
 
 const done = (result) => `${describeChange(result)} Took ${duration(result.took_ms)}.`;
 
-const Buttons = ({ plugin: { name, previous }, refresh }) => {
+const Buttons = ({ plugin: { name, previous, isUniform }, refresh }) => {
+  // During and after a canary, the cluster's record decides which version returns.
+  const target = isUniform ? ` to ${previous}` : "";
   const reload = {
     title: `Reload ${name}?`, button: `Reload ${name}`, consents,
     text: "Clients stay connected. If the new version cannot be loaded, the old one keeps running.",
-    prepare: may("plugin.check") ? async () => describeChange(await call("plugin.check", { name })) : undefined,
+    prepare: may("plugin.check") ? async () => describeChange(await call("plugin.check", { name, complete: false })) : undefined,
   };
   const rollback = {
-    title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`, consents,
+    title: `Roll ${name} back${target}?`, button: `Roll back${target}`, consents,
     text: "This restores the version from before the last reload. A second rollback switches forward again.",
   };
   const detach = {
@@ -68,7 +72,7 @@ const Buttons = ({ plugin: { name, previous }, refresh }) => {
   return html`
     <p class="buttons">
       <${ActionButton} operation="plugin.reload" label=${`Reload ${name}…`} with=${{ name }} ask=${reload} done=${done} then=${refresh}>Reload…<//>
-      ${previous && html`<${ActionButton} operation="plugin.rollback" label=${`Roll ${name} back to ${previous}…`} with=${{ name }} ask=${rollback} done=${done} then=${refresh}>Roll back to ${previous}…<//>`}
+      ${previous && html`<${ActionButton} operation="plugin.rollback" label=${`Roll ${name} back${target}…`} with=${{ name }} ask=${rollback} done=${done} then=${refresh}>Roll back${target}…<//>`}
       <${ActionButton} operation="plugin.detach" label=${`Detach ${name}…`} with=${{ name }} ask=${detach} done=${() => `Detached ${name}.`} then=${refresh}>Detach…<//>
     </p>`;
 };

@@ -15,6 +15,7 @@ from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.host.rolling import try_status
 from connserver.admin.plugins.change import GroupPlugin, all_groups, running_plugins
+from connserver.admin.plugins.claims import withdraw_if_unstarted
 from connserver.admin.plugins.consent import ALLOW_HARM, YES
 from connserver.admin.plugins.folders import plugin_name
 from connserver.admin.status import live_nodes
@@ -95,6 +96,9 @@ def converge_plugins(
         }[action]
         if action == "detach" or not only_detach:
             print(f"{verb} the plugin {name}")
+            if action == "rollback":  # otherwise it would only cancel an interrupted reload
+                with Admin(config, Locations(config)) as admin:
+                    withdraw_if_unstarted(admin, name)
             option = f"--groups={'all' if selected == groups else ','.join(map(str, selected))}"
             commands.run("plugin", action, *arguments, option)
             # While a change is open, a rollback takes back only that change.

@@ -26,9 +26,10 @@ from connserver.admin.host.database import existing_database, is_archive_elsewhe
 from connserver.admin.host.libraries import declaring_folders
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
-from connserver.admin.plugins.change import Change, roll_out
+from connserver.admin.plugins.change import Change
 from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
 from connserver.admin.plugins.folders import pack_folder
+from connserver.admin.plugins.rollout import roll_out
 from connserver.admin.polling import until
 from connserver.admin.restore.journal import refuse_during_restore
 from connserver.cluster.feature_levels import KNOWN, OLDEST, refuse_retired_level, stored_feature_level

@@ -139,6 +139,7 @@ def test_a_sync_attaches_reloads_and_detaches_plugins_as_on_disk(tmp_path: Path)
 
 def test_a_sync_makes_one_dry_run_per_group_but_every_worker_can_refuse(tmp_path: Path) -> None:
     cluster = PluginCluster(toys="old")
+    cluster.machine = "n1"
     cluster.rejects = {(PRELOAD, 1, "n3")}
     with pytest.raises(ClusterError, match="group 1 on n3"):
         sync_plugins(cluster, {plugin_folder(tmp_path, "toys", ""): 250})

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from connserver.admin.plugins.change import Change, parse_groups, roll_out
+from connserver.admin.plugins.change import Change, parse_groups
 from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
+from connserver.admin.plugins.rollout import roll_out
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, DeliversAgain, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
@@ -48,8 +49,10 @@ def test_a_group_that_splits_off_during_a_rollout_gets_the_change_once(lacks_cha
 
     def split(command: str, arguments: dict[str, Any]) -> None:
         if command == SWITCH:
+            if lacks_change and arguments["group"] == 0:
+                cluster.plugins.append(replace(cluster.plugins[0], group=2))
             cluster.first_partitions = (0, 32_768, 16_384)
-            cluster.revision = 4 if lacks_change else 5  # the new group's plugins, before or after the change
+            cluster.plugins = [row for row in cluster.plugins if row.group != arguments["group"]]
 
     cluster.on_request = split
     rollout = roll_out(cluster, DETACH, BOTH_GROUPS)
@@ -168,7 +171,8 @@ def test_a_partial_change_names_the_changed_groups_and_the_next_command(tmp_path
         roll_out(cluster, change, BOTH_GROUPS)
     message = str(caught.value)
     assert "The reload was done in group 0 and not in the others" in message
-    assert f"`cs-cluster plugin reload toys {folder} --groups 1`" in message
+    assert "Repeat the command" in message
+    assert "nothing was changed" not in message
     cluster.rejects = {(SWITCH, 0, "n1")}
     with pytest.raises(ClusterError, match=r"it says no; nothing was changed \(group 0\)"):
         roll_out(cluster, change, BOTH_GROUPS)
@@ -192,7 +196,7 @@ def test_a_worker_that_crashes_at_a_change_may_have_made_it() -> None:
         roll_out(cluster, DETACH, BOTH_GROUPS)
     cluster.crashes_at = SWITCH, 1
     with pytest.raises(
-        ClusterError, match=r"was done in group 0 and perhaps in group 1.* detach toys --groups 1"
+        ClusterError, match=r"was done in group 0 and perhaps in group 1.* repeat the command"
     ):
         roll_out(cluster, DETACH, BOTH_GROUPS)
 
@@ -266,13 +270,12 @@ def test_a_change_that_outlasts_its_request_is_awaited_and_not_sent_again() -> N
 
 def test_a_rollback_to_different_versions_is_refused() -> None:
     cluster = PluginCluster(toys="d")
-
-    def plan(command: str, arguments: dict[str, Any]) -> None:
-        cluster.plan_extras = {"now": f"{arguments['group']}.0", "digest": str(arguments["group"])}
-
-    cluster.on_request = plan
+    for group in BOTH_GROUPS:
+        cluster.set_plugin(group, previous=f"{group}.0", previous_digest=f"d{group}")
     rollback = Change(action="rollback", name="toys")
-    with pytest.raises(ClusterError, match=r"toys: 0.0 in group 0 and 1.0 in group 1\. .*--groups"):
+    with pytest.raises(
+        ClusterError, match=r"toys: 0.0 \(d0\) in group 0; 1.0 \(d1\) in group 1\. .*--groups"
+    ):
         roll_out(cluster, rollback, BOTH_GROUPS)
     assert not cluster.switched_groups
     assert roll_out(cluster, rollback, [1]).groups == [1]
@@ -281,8 +284,8 @@ def test_a_rollback_to_different_versions_is_refused() -> None:
 @pytest.mark.parametrize(
     ("group", "expected"),
     [
-        (0, "may have been done in group 0; .* --groups 0,1`"),
-        (1, "done in group 0 and perhaps .* --groups 1`"),
+        (0, "may have been done in group 0.* repeat the command"),
+        (1, "done in group 0 and perhaps .* repeat the command"),
     ],
 )
 def test_an_interrupted_change_names_the_next_command(group: int, expected: str) -> None:
@@ -307,7 +310,7 @@ def test_an_interruption_before_the_switch_says_that_nothing_changed(step: str) 
             raise KeyboardInterrupt
 
     cluster.on_request = interrupt
-    with pytest.raises(KeyboardInterrupt, match=r"nothing was changed.* rollback toys --groups 0,1`"):
+    with pytest.raises(KeyboardInterrupt, match="nothing was changed"):
         roll_out(cluster, ROLLBACK, BOTH_GROUPS)
     assert not cluster.switched_groups
 

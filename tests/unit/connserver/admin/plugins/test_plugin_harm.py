@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.consent import ConsentMissing
-from connserver.admin.plugins.folders import describe_pending_reloads
+from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder
 from connserver.admin.plugins.operations import detach_plugin, reload_plugin, roll_back_plugin
 from connserver.errors import ClusterError, Retryable
 from tests.support.plugin_cluster import CHECK, HARM, PRELOAD, RESET, SWITCH, PluginCluster
@@ -60,10 +60,10 @@ def test_the_report_names_who_was_harmed_at_the_switch() -> None:
     assert [harm.affected for harm in report.harms] == [("user bob",)]
 
 
-def test_the_continuation_repeats_the_consent() -> None:
+def test_the_consent_to_a_partial_change_is_audited() -> None:
     cluster = planning(impacts=[HARM])
     cluster.rejects = {(SWITCH, 1, "n2")}
-    with pytest.raises(ClusterError, match="plugin rollback toys --allow-harm --groups 1`"):
+    with pytest.raises(ClusterError, match="was done in group 0"):
         roll_back_plugin(cluster, "toys", allow_harm=True)
     assert cluster.audited[0][1]["allow_harm"]
 
@@ -96,18 +96,24 @@ def test_other_groups_get_the_migrations_between_preload_and_switch(
 
 
 @pytest.mark.parametrize(
-    ("splits_before", "announced"), [(("announce", 1), [1, 2]), (("reload", 1), [1])], ids=["early", "late"]
+    ("splits_before", "announced"),
+    [(("announce", 1), [1, 1, 2]), (("reload", 1), [1])],
+    ids=["early", "late"],
 )
 def test_a_group_that_splits_off_is_included_although_the_routes_lag(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, splits_before: tuple[str, int], announced: list[int]
 ) -> None:
-    cluster = planning(needs_announcement=True)
+    folder = plugin_folder(tmp_path, "toys", "")
+    digest = pack_folder(folder).digest
+    cluster = planning(needs_announcement=True, digest=digest)
     cluster.plugins.append(replace(cluster.plugins[1], group=2))
     sent = []
 
     def split(command: str, arguments: dict[str, Any]) -> None:
         if command == SWITCH:
             sent.append((arguments["action"], arguments["group"]))
+            if arguments["action"] == "reload":
+                cluster.set_plugin(arguments["group"], digest=digest)
         if splits_before in sent:
             cluster.group_count = 3
 
@@ -116,7 +122,7 @@ def test_a_group_that_splits_off_is_included_although_the_routes_lag(
 
     cluster.on_request = split
     monkeypatch.setattr(cluster.clock, "sleep", update_routes)
-    reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")))
+    reload_plugin(cluster, "toys", str(folder))
     assert sent == [("announce", group) for group in announced] + [("reload", group) for group in range(3)]
 
 

@@ -1,0 +1,189 @@
+"""The cluster's record of a plugin change, with the real commands and workers of the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from connserver.admin.backup.marks import Marked
+from connserver.admin.nodes.groups import split_group
+from connserver.admin.operations import Declined
+from connserver.admin.plugins import rollout
+from connserver.admin.plugins.change import TakenOver
+from connserver.admin.plugins.claims import withdraw_if_unstarted
+from connserver.admin.plugins.operations import detach_plugin, reload_plugin, roll_back_plugin
+from connserver.admin.plugins.rollback_target import AmbiguousRollback
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClusterError
+from tests.simulation.pairs.cluster import Cluster, running_cluster
+from tests.simulation.pairs.releases import GAME, game_folder
+from tests.simulation.swarm.cluster.operator import TracedProgress
+
+
+class Killed(BaseException):
+    """Ends a command without letting it clean up."""
+
+
+class Game:
+    """Two groups that run version 1, after version 0."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.marks: list[str] = []
+
+    def mark(self, admin, change, show) -> Marked:
+        self.marks.append(f"{change.was} to {change.now}")
+        return Marked(f"mark{len(self.marks)}")
+
+    def reload(self, version: str, groups: str = "all", **options):
+        return reload_plugin(self.cluster.new_admin(), GAME, game_folder(version), groups, **options)
+
+    def lose_terminal(self, version: str, step: str) -> None:
+        def show(text: str) -> None:
+            if text.startswith(step):
+                raise Killed
+
+        with pytest.raises(Killed):
+            self.reload(version, show=show)
+
+    def roll_back(self, groups: str = "all", **options):
+        return roll_back_plugin(self.cluster.new_admin(), GAME, groups, **options)
+
+    @property
+    def versions(self) -> list[str]:
+        return list(self.cluster.values(GAME).values())
+
+    @property
+    def open_changes(self) -> list[str]:
+        self.cluster.scripts.sleep(0.1)  # simulated, for the workers' reports
+        return [
+            each.text for each in self.cluster.admin.call(GetStatus()).operations if each.kind == "plugin"
+        ]
+
+
+def simulated(scenario: Callable[[Game], None]):
+    def test(monkeypatch: pytest.MonkeyPatch) -> None:
+        with running_cluster(1, trace=False) as cluster:
+            game = Game(cluster)
+            monkeypatch.setattr(rollout, "mark_change", game.mark)
+            cluster.run(lambda: scenario(game))
+
+    return test
+
+
+@simulated
+def test_a_canary_and_its_completion_are_one_change_with_one_mark(game):
+    game.reload("2", "1")
+    (shown,) = game.open_changes
+    assert "has switched group 1, but not group 0. Its restore point is mark1" in shown
+    assert Path(game_folder("2")).name in shown
+    report = game.reload("2")
+    assert (report.groups, report.same) == ([0], [1])
+    assert game.marks == ["1 to 2"]
+    assert not game.open_changes
+
+
+@simulated
+def test_a_repeated_command_keeps_the_mark_of_the_lost_one(game):
+    game.lose_terminal("2", "switching group 1")
+    game.reload("2")
+    assert game.versions == ["2", "2"]
+    assert game.marks == ["1 to 2"]
+
+
+@simulated
+def test_a_declined_or_interrupted_change_leaves_only_the_earlier_canary_open(game):
+    game.reload("2", "1")
+    canary = game.open_changes
+    for ending in Declined, KeyboardInterrupt, ClusterError:
+        with pytest.raises(ending):
+            game.reload("0", approve=Mock(side_effect=ending))
+        assert game.open_changes == canary
+    game.roll_back()
+    assert game.versions == ["1", "1"]
+
+
+@simulated
+def test_a_corrected_canary_rolls_back_to_what_all_groups_had_run(game):
+    game.reload("0", "1")
+    game.reload("2", "1")
+    game.reload("2")
+    game.roll_back()
+    assert game.versions == ["1", "1"]
+    game.roll_back()
+    assert game.versions == ["2", "2"]
+
+
+@simulated
+def test_the_group_of_a_corrected_canary_can_return_to_the_first_canary(game):
+    game.reload("0", "1")
+    game.reload("2", "1")
+    game.roll_back("1")
+    assert game.versions == ["1", "0"]
+
+
+@simulated
+def test_a_script_that_rolls_back_during_a_check_only_cancels_that_reload(game):
+    def roll_back(risks) -> None:
+        with pytest.raises(AmbiguousRollback, match=r"from 1 \(\w{8}\) to 2 .* cancelled .* back, to 0 \("):
+            game.roll_back()
+
+    with pytest.raises(TakenOver, match="cancelled this reload; nothing was changed"):
+        game.reload("2", approve=roll_back)
+    assert game.versions == ["1", "1"]
+    assert not game.open_changes
+    assert not game.marks
+
+
+@simulated
+def test_a_terminal_chooses_between_the_running_and_the_previous_version(game):
+    for answer, version in enumerate("10"):
+        game.lose_terminal("2", "checking")
+        assert "has switched no group yet" in game.open_changes[0]
+        choose = Mock(return_value=answer)
+        game.roll_back(choose=choose)
+        assert game.versions == [version, version]
+        assert not game.open_changes
+    running, previous = choose.call_args.args[1]
+    assert running.endswith("which runs now")
+    assert "in group 0, 1, which ran before the reload of " in previous
+
+
+@simulated
+def test_a_second_rollback_of_a_canary_has_two_candidates(game):
+    game.reload("2", "1")
+    game.roll_back()
+    with pytest.raises(AmbiguousRollback, match=r"0 \(\w{8}\) in group 0.*; 2 \(\w{8}\) in group 1"):
+        game.roll_back()
+    game.roll_back(choose=lambda question, answers: 1)
+    assert game.versions == ["1", "2"]
+
+
+@simulated
+def test_a_deployment_withdraws_a_lost_reload_before_it_rolls_back(game):
+    game.lose_terminal("2", "checking")
+    withdraw_if_unstarted(game.cluster.admin, GAME)
+    game.roll_back()
+    assert game.versions == ["0", "0"]
+
+
+@simulated
+def test_a_canary_that_splits_during_its_question_covers_both_halves_and_asks_once(game):
+    def split(risks) -> None:
+        split_group(game.cluster.admin, 1, approve=lambda plan: None, progress=TracedProgress())
+
+    approve = Mock(side_effect=split)
+    assert game.reload("2", "1", approve=approve).groups == [1, 2]
+    assert game.versions == ["1", "2", "2"]
+    assert approve.call_count == 1
+
+
+@simulated
+def test_a_mistyped_name_leaves_no_record(game):
+    with pytest.raises(ClusterError, match="not attached"):
+        detach_plugin(game.cluster.admin, "gmae")
+    ((_, stored),) = game.cluster.world.judge.folded[0].of_kind("cs.plugins")
+    assert {each["plugin"] for each in stored["changes"]} == {GAME}
