@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import asdict
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
-from connserver.admin.operations import Effect, Limit, Name, Progress, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Progress, Text, operation, stamped
 from connserver.admin.paging import read_page
 from connserver.admin.players.users import login_name_of
 from connserver.admin.polling import retry
@@ -84,6 +84,7 @@ class AbandonedJobs(AdminRecord):
 
 
 @operation("call.list", VIEWER, Effect.READS)
+@stamped
 def list_parked_calls(admin: Admin) -> ParkedCalls:
     """List all parked and discarded calls. Fails if a group does not answer, so no list is incomplete."""
     listed = ParkedCalls([])
@@ -96,18 +97,20 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
 
 
 @operation("call.retry", OPERATOR, Effect.CHANGES)
+@stamped
 def retry_call(admin: Admin, call: Name, allow_harm: bool = False) -> RetriedCall:
     """Run parked work again, or queue a job. ClusterError if it is still parked."""
     number = parse_oid(call)
     oid = format_oid(number)
-    group = admin.groups.of(number)
 
     def find() -> ParkedCall | None:
+        group = admin.groups.of(number)
         return next((row for row in admin.rows(ListParkedCalls(group=group)) if row.call == oid), None)
 
     before = find()
-    admin.call(RetryCall(group=group, oid=oid, allow_harm=allow_harm))
-    if (parked := find()) is None:
+    _retry(admin, oid, allow_harm=allow_harm)
+    admin.release_stamp()
+    if (parked := admin.with_stamp(find)) is None:
         is_queued = before is not None and (before.borrows or before.kind in QUEUED_KINDS or bool(before.job))
         return RetriedCall(oid, done=not is_queued)
     if not parked.incident:
@@ -126,11 +129,17 @@ def retry_all_calls(admin: Admin, allow_harm: bool = False, *, progress: Progres
     for number, parked in enumerate(calls, 1):
         progress.show(f"retrying {number} of {len(calls)}")
         with suppress(NotFound):  # an earlier one has cancelled it, or a deployment has run it
-            admin.call(RetryCall(group=parked.group, oid=parked.call, allow_harm=allow_harm))
+            _retry(admin, parked.call, allow_harm=allow_harm)
     return RetriedCalls(len(calls), len(list_parked_calls(admin).calls))
 
 
+@stamped
+def _retry(admin: Admin, oid: str, *, allow_harm: bool) -> None:
+    admin.call(RetryCall(group=admin.groups.of(parse_oid(oid)), oid=oid, allow_harm=allow_harm))
+
+
 @operation("call.abandon", OPERATOR, Effect.DISRUPTS)
+@stamped
 def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
     """Give up parked work or a waiting job. Whatever awaits it receives an error."""
     number = parse_oid(call)
@@ -146,6 +155,7 @@ def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
 
 
 @operation("call.abandon_discarded", OPERATOR, Effect.DISRUPTS, in_console=False)
+@stamped
 def abandon_discarded(admin: Admin, *, progress: Progress) -> AbandonedJobs:
     """Empty the list of discarded work."""
     calls = list_parked_calls(admin).discarded
@@ -173,6 +183,7 @@ def iterate_jobs(admin: Admin, job: str = "", user: str = "") -> Iterator[JobRow
 
 
 @operation("call.abandon_waiting", OPERATOR, Effect.DISRUPTS)
+@stamped
 def abandon_waiting_jobs(
     admin: Admin, job: Text = "", user: Text = "", *, progress: Progress
 ) -> AbandonedJobs:

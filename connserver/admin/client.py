@@ -133,10 +133,13 @@ class Admin:
         command = request.command
         arguments = request.arguments()
         _check_encodable(arguments)
-        if self.stamp is not None and self.stamp.is_enforced:
-            arguments[STAMP] = to_document(self.stamp)
-        elif self.stamp is not None and command.mutates:  # release 0.8.0 would reject the argument
-            self.stamp.require_current(self.read_stamp(), uses_settings=command.uses_settings)
+        # Waiting loops poll the gossip processes for the present state, which is never stale.
+        needs_stamp = command.mutates or command.runs_on in (RunsOn.PRIMARY, RunsOn.REPLICA_WORKER)
+        if needs_stamp and self.stamp is not None:
+            if self.stamp.is_enforced:
+                arguments[STAMP] = to_document(self.stamp)
+            else:  # release 0.8.0 would reject the argument
+                self.check_stamp(uses_settings=command.uses_settings)
         send = partial(self.send, command.name, arguments, timeout_s or command.timeout_s)
         reads_primary = command.runs_on is RunsOn.PRIMARY and not command.mutates
         result = self.read(send) if reads_primary and timeout_s is None else send()
@@ -151,25 +154,38 @@ class Admin:
     def with_stamp(self, run: Callable[[], ResultT]) -> ResultT:
         """Run a function that plans and then acts, and run it again if its plan has become stale.
 
-        Meanwhile `groups` is fixed, and any request can raise StalePlan. After a step that must not be
+        Meanwhile `groups` is fixed, and requests can raise StalePlan. After a step that must not be
         repeated, `run` must return or call `release_stamp`. A nested call joins the outer one.
         """
         if self.stamp is not None:
             return run()
-        replans = 0
-        while True:
+        self.stamp = self.read_stamp()
+        try:
+            for _ in range(MAX_REPLANS):
+                try:
+                    return run()
+                except StalePlan as error:
+                    if self.stamp is None or not until(self.clock, self._renew_stamp, FAILOVER_TIMEOUT_S):
+                        raise
+                    if self._on_wait is not None:
+                        self._on_wait(f"planning again: {str(error).partition(';')[0]}")
+            return run()
+        finally:
+            self.release_stamp()
+
+    def _renew_stamp(self) -> bool:
+        """Return whether there is a new stamp yet. A worker knows of its split before the routes do."""
+        stale = self.stamp
+        try:
             self.stamp = self.read_stamp()
-            try:
-                return run()
-            except StalePlan:
-                replans += 1
-                if self.stamp is None or replans > MAX_REPLANS:
-                    raise
-                # A worker knows of its split before the routing table does.
-                if not until(self.clock, lambda: self.read_stamp() != self.stamp, FAILOVER_TIMEOUT_S):
-                    raise
-            finally:
-                self.release_stamp()
+        except ClusterError:
+            self.disconnect()  # new settings restart this host's nodes
+        return self.stamp != stale
+
+    def check_stamp(self, *, uses_settings: bool = True) -> None:
+        """Raise StalePlan if the stamp is stale. This guards a step that no stamped request performs."""
+        if self.stamp is not None:
+            self.stamp.require_current(self.read_stamp(), uses_settings=uses_settings)
 
     def release_stamp(self) -> None:
         """Note that the plan has taken effect. Later requests have no stamp, and nothing is run again."""
@@ -266,12 +282,18 @@ class RetryingAdmin(Admin):
 
     def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
         """Raise the last error if no attempt succeeds."""
+        unanswered: OutcomeUnknown | None = None
         reported: set[str] = set()
         for _ in attempts(self.clock, FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S):
             try:
                 return super().send(command, arguments, timeout_s)
-            except (NotFound, StalePlan):
-                raise  # the cluster has answered, so waiting for a failover does not help
+            except NotFound:
+                raise  # the primary has answered, so waiting for a failover does not help
+            except StalePlan as error:
+                raise unanswered or error from None  # a new plan could repeat what an earlier attempt did
+            except OutcomeUnknown as error:
+                last_error: ClusterError = error
+                unanswered = error
             except ClusterError as error:
                 last_error = error
             self._report_wait(last_error, reported)

@@ -52,6 +52,12 @@ def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
     raise last_error
 
 
+def with_stamp_after_restart(admin: Admin, run: Callable[[], ResultT]) -> ResultT:
+    """Call `Admin.with_stamp`. If this host's node is restarting, wait for it first."""
+    call_across_restart(admin, GetStatus())
+    return admin.with_stamp(run)
+
+
 def follow_operations(
     admin: Admin,
     select: Callable[[OperationStatus], bool],

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation, stamped
 from connserver.admin.paging import read_page
 from connserver.admin.polling import attempts
 from connserver.admin.roles import MODERATOR, OPERATOR
@@ -56,6 +56,7 @@ def list_entries(
 
 
 @operation("ledger.assign", OPERATOR, Effect.DISRUPTS)
+@stamped
 def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
     """Give a payment that was not applied to the player with a login name, and return its new entry."""
     try:
@@ -66,6 +67,7 @@ def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
     if not admin.call(ListUsers(group=user_group, user=user)).rows:
         raise NotFound(f"no player has the login name {user}; find it with `cs-cluster user list --search`")
     row = admin.call(AssignPayment(group=admin.groups.of(oid), oid=format_oid(oid), user=user))
+    admin.release_stamp()
     payment = row.type, row.source, row.reference
     for _ in attempts(admin.clock, ASSIGN_TIMEOUT_S, POLL_INTERVAL_S):
         rows = admin.rows(ListLedger(group=user_group, user=user))

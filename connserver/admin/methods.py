@@ -7,6 +7,7 @@ from typing import TypeVar
 from msgspec import ValidationError, convert
 
 from connserver.admin.client import Admin
+from connserver.admin.operations import stamped
 from connserver.cluster.admin_api.base import GameFields, GameValue
 from connserver.cluster.admin_api.objects import CallMethod, ListInternalMethods
 from connserver.errors import ClusterError
@@ -15,6 +16,7 @@ from connserver.protocol.ids import format_oid, named_id
 ResultT = TypeVar("ResultT")
 
 
+@stamped
 def call_method(
     admin: Admin, oid: int, method: str, fields: GameFields, name: str = "", *, awaits_reply: bool = False
 ) -> GameValue:

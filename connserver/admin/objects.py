@@ -8,7 +8,7 @@ from contextlib import suppress
 from connserver.admin.client import Admin
 from connserver.admin.entities import read_object, stored_id
 from connserver.admin.methods import call_method
-from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation, stamped
 from connserver.admin.paging import PAGE_TIMEOUT_S
 from connserver.admin.players.accounts import find_account, name_kind
 from connserver.admin.roles import OPERATOR, VIEWER
@@ -143,6 +143,7 @@ def list_objects(
 
 
 @operation("object.put", OPERATOR, Effect.DISRUPTS)
+@stamped
 def put_object(
     admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
 ) -> ObjectWritten:
@@ -159,6 +160,7 @@ def put_object(
 
 
 @operation("object.delete", OPERATOR, Effect.DISRUPTS)
+@stamped
 def delete_object(admin: Admin, oid: Name) -> Empty:
     """Delete an object. Raises NotFound."""
     return admin.call(DeleteObject(oid=_follow(admin, as_id(admin, oid)), operator=admin.operator.name))

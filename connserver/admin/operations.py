@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import wraps
 from importlib import import_module
 from typing import Annotated, Concatenate, Generic, ParamSpec, Protocol, TypeAlias, TypeVar
 
@@ -69,6 +70,16 @@ class Progress(Protocol):
 
 def ignore(value: object) -> None:
     """Do nothing. This is the default of optional callbacks."""
+
+
+def stamped(function: Callable[Concatenate[Admin, P], ResultT]) -> Callable[Concatenate[Admin, P], ResultT]:
+    """Make a function run inside `Admin.with_stamp`."""
+
+    @wraps(function)
+    def run(admin: Admin, /, *args: P.args, **kwargs: P.kwargs) -> ResultT:
+        return admin.with_stamp(lambda: function(admin, *args, **kwargs))
+
+    return run
 
 
 def ask_once(

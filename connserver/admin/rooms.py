@@ -6,7 +6,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation, stamped
 from connserver.admin.paging import read_page
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
@@ -96,6 +96,7 @@ def all_members(admin: Admin, room: str, *, spectators: bool = False) -> Members
 
 
 @operation("room.close", OPERATOR, Effect.DISRUPTS)
+@stamped
 def close_room(admin: Admin, room: Name) -> ClosedRoom:
     """Remove all members from a room, and delete its events and state."""
     name = stored_room_name(admin, room)

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeVar
 
 import click
 
 from connserver import system
-from connserver.admin.operations import Declined
+from connserver.admin.client import Admin
+from connserver.admin.operations import Declined, ask_once
 from connserver.errors import ClusterError
+
+ResultT = TypeVar("ResultT")
 
 
 class _Aborted(Declined, click.Abort):
@@ -28,6 +33,24 @@ def confirm(question: str, *, yes: bool) -> None:
     if not at_terminal():
         raise ClusterError(f"{question} Confirm with --yes")
     ask_or_abort(question)
+
+
+def run_confirmed(
+    cluster: Admin, question: Callable[[], str], act: Callable[[], ResultT], *, yes: bool
+) -> ResultT:
+    """Ask and act inside `Admin.with_stamp`. Ask again if the question or the game data is another one."""
+
+    def subject(text: str) -> object:
+        assert cluster.stamp is not None
+        return text, cluster.stamp.cluster_id, cluster.stamp.era
+
+    approve = ask_once(partial(confirm, yes=yes), key=subject)
+
+    def ask_and_act() -> ResultT:
+        approve(question())
+        return act()
+
+    return cluster.with_stamp(ask_and_act)
 
 
 def ask_or_abort(question: str) -> None:

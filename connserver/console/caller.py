@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -32,7 +33,8 @@ class UndoPlans:
 
     def __init__(self) -> None:
         self._plans: dict[int, Plan] = {}
-        self._last_number = 0
+        # A restore restarts the console, and a page that stays open must not run somebody else's new plan.
+        self._last_number = secrets.randbits(48)
         self._lock = Lock()
 
     def add(self, plan: Plan) -> dict[str, object]:

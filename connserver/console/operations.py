@@ -43,7 +43,7 @@ class ConsoleOperation:
         parameters = operator_parameters(self.function)
         # Other annotations of the function may name types that are imported only for type checking.
         annotated = SimpleNamespace(__annotations__={name: p.annotation for name, p in parameters.items()})
-        hints = get_type_hints(annotated, self.function.__globals__, include_extras=True)
+        hints = get_type_hints(annotated, inspect.unwrap(self.function).__globals__, include_extras=True)
         fields: list[Any] = [
             (name, hints[name])
             if parameter.default is inspect.Parameter.empty

@@ -28,7 +28,7 @@ from connserver.console.access import Access, LoginNeeded
 from connserver.console.caller import Caller, Console
 from connserver.console.operations import DEV_OPERATIONS, OPERATIONS, ConsoleOperation
 from connserver.console.playground import connect_sources
-from connserver.errors import ConnServerError, FeatureOff
+from connserver.errors import ConnServerError, FeatureOff, StalePlan
 from connserver.protocol.model import unique_map
 from connserver.runtime.web_files import find, media_type
 from connserver.runtime.web_files.site import LIBRARY, LIBRARY_FILE
@@ -152,6 +152,8 @@ class _Handler(WebHandler):
             status, reply = HTTPStatus.UNAUTHORIZED, {"error": str(error), "code": "login"}
         except FeatureOff as error:
             status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "off"}
+        except StalePlan as error:
+            status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "stale"}
         except ConsentMissing as error:
             status = HTTPStatus.CONFLICT
             reply = {"error": str(error), "code": "refused", "consents": error.arguments}

@@ -10,10 +10,16 @@ from msgspec import to_builtins
 
 from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.roles import OPERATOR, Operator
-from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S
+from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S, to_document
 from connserver.cluster.admin_api.stamp import Stamp
+from connserver.cluster.admin_api.status import RoutingTable
 from connserver.config import ClusterConfig, LocalConfig, Locations
 from tests.support import shared
+
+
+def stamped_routes(settings: int = 1) -> object:
+    """The answer to `routes` of a fake cluster, from which commands read only the stamp."""
+    return to_document(RoutingTable([], 1, Stamp(firsts=(0,), settings=settings)))
 
 
 class VirtualClock:

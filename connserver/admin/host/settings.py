@@ -193,6 +193,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
     protect_last_copies(admin, [[node] for node in change.nodes])
+    admin.check_stamp()
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
         if file_text:
@@ -207,6 +208,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
             admin.disconnect()
             number = admin.call(ProposeSettings(text=change.text, number=number)).number
         rollback.pop_all()
+    admin.release_stamp()
     return number
 
 

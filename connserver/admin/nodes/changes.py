@@ -13,12 +13,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow_operations
+from connserver.admin.following import follow_operations, with_stamp_after_restart
 from connserver.admin.host.checks.prerequisites import few_nodes
 from connserver.admin.host.settings_file import ConfigLoader, FileState
 from connserver.admin.nodes.forecast import forecast_from
 from connserver.admin.nodes.node_list import NodeEdit, NodeList
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, ask_once, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import history_warning, live_nodes
 from connserver.cluster.admin_api.status import OperationStatus, Status
@@ -51,34 +51,35 @@ class Callbacks:
 @operation("node.add", OPERATOR, Effect.CHANGES, in_console=False)
 def add_node(admin: Admin, name: str, address: str, *, detach: bool, callbacks: Callbacks) -> None:
     """Add a node at `HOST[:PORT]` and, unless `detach`, wait until it has its share of the groups."""
-    change = _NodeChange(admin, callbacks)
-    change.add(name, address)
-    change.run(detach=detach)
+    _change_nodes(admin, callbacks, added=(name, address)).wait(detach=detach)
 
 
 @operation("node.remove", OPERATOR, Effect.DISRUPTS, in_console=False)
 def remove_node(admin: Admin, name: str, *, detach: bool, callbacks: Callbacks) -> None:
     """Drain a node and remove it. Unless `detach`, wait until it is removed."""
-    change = _NodeChange(admin, callbacks)
-    change.remove(name)
-    change.run(detach=detach)
+    _change_nodes(admin, callbacks, removed=name).wait(detach=detach)
 
 
 @operation("node.remove.cancel", OPERATOR, Effect.CHANGES, in_console=False)
 def cancel_removal(admin: Admin, name: str, *, callbacks: Callbacks) -> None:
     """Keep a node that is being drained. Groups then move back to it."""
-    nodes = NodeList(admin, callbacks.load_config)
-    if not any(node.name == name and node.leaving for node in nodes.active.nodes):
-        raise ClusterError(
-            f"no node {name} is being removed. To bring back a removed node, use `cs-cluster node invite`"
-        )
-    kept = [
-        replace(node, leaving=False, removing=False) if node.name == name else node
-        for node in nodes.active.nodes
-    ]
-    edit = nodes.plan(kept, removed=name)
-    callbacks.approve(NodePlan([f"{name} stays in the cluster, and gets its share of the groups again."], []))
-    nodes.apply(edit, callbacks.say)
+    approve = ask_once(callbacks.approve)
+
+    def plan_and_apply() -> None:
+        nodes = NodeList(admin, callbacks.load_config)
+        if not any(node.name == name and node.leaving for node in nodes.active.nodes):
+            raise ClusterError(
+                f"no node {name} is being removed. To bring back a removed node, use `cs-cluster node invite`"
+            )
+        kept = [
+            replace(node, leaving=False, removing=False) if node.name == name else node
+            for node in nodes.active.nodes
+        ]
+        edit = nodes.plan(kept, removed=name)
+        approve(NodePlan([f"{name} stays in the cluster, and gets its share of the groups again."], []))
+        nodes.apply(edit, callbacks.say)
+
+    with_stamp_after_restart(admin, plan_and_apply)
 
 
 @operation("node.replace", OPERATOR, Effect.DISRUPTS, in_console=False)
@@ -86,10 +87,7 @@ def replace_node(
     admin: Admin, old: str, new: str, address: str, *, detach: bool, callbacks: Callbacks
 ) -> None:
     """Add the node `new` and remove `old` in a single change."""
-    change = _NodeChange(admin, callbacks)
-    change.add(new, address)
-    change.remove(old)
-    change.run(detach=detach)
+    _change_nodes(admin, callbacks, added=(new, address), removed=old).wait(detach=detach)
 
 
 def propose_node(admin: Admin, name: str, address: str, level: int, load_config: ConfigLoader) -> NodeConfig:
@@ -120,11 +118,7 @@ def propose_node(admin: Admin, name: str, address: str, level: int, load_config:
 @operation("node.join", OPERATOR, Effect.CHANGES, in_console=False)
 def admit_node(admin: Admin, name: str, address: str, replaces: str = "", *, callbacks: Callbacks) -> None:
     """Add the node of a machine that has presented an invitation, in place of `replaces` if that is given."""
-    change = _NodeChange(admin, callbacks)
-    change.add(name, address)
-    if replaces:
-        change.remove(replaces)
-    change.apply()
+    _change_nodes(admin, callbacks, added=(name, address), removed=replaces or None)
 
 
 def wait_for_node(admin: Admin, name: str, address: str, replaces: str, callbacks: Callbacks) -> None:
@@ -134,6 +128,24 @@ def wait_for_node(admin: Admin, name: str, address: str, replaces: str, callback
     if replaces:
         change.remove(replaces)
     change.wait(detach=False)
+
+
+def _change_nodes(
+    admin: Admin, callbacks: Callbacks, *, added: tuple[str, str] | None = None, removed: str | None = None
+) -> _NodeChange:
+    """Plan a change, ask for approval, and activate it. `added` is a name and an address."""
+    callbacks = replace(callbacks, approve=ask_once(callbacks.approve))
+
+    def plan_and_apply() -> _NodeChange:
+        change = _NodeChange(admin, callbacks)
+        if added is not None:
+            change.add(*added)
+        if removed is not None:
+            change.remove(removed)
+        change.apply()
+        return change
+
+    return with_stamp_after_restart(admin, plan_and_apply)
 
 
 class _NodeChange:
@@ -193,11 +205,6 @@ class _NodeChange:
             self._nodes[name] = replace(self._nodes[name], leaving=True, removing=True)
         else:
             self._nodes.pop(name, None)
-
-    def run(self, *, detach: bool) -> None:
-        """Make the change and, unless `detach`, wait until it is complete."""
-        self.apply()
-        self.wait(detach=detach)
 
     def apply(self) -> None:
         """Ask for approval, and activate the new node list."""

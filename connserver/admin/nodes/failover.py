@@ -171,6 +171,6 @@ def _spread_groups(admin: Admin, progress: Progress) -> list[ReplicaMove]:
     after = follow_operations(admin, lambda each: each.kind == "move", progress.say)
     return [
         ReplicaMove(group=new.id, from_nodes=old.replicas, to_nodes=new.replicas)
-        for old, new in zip(before.groups, after.groups, strict=True)
+        for old, new in zip(before.groups, after.groups, strict=False)  # a split may have added one
         if set(old.replicas) != set(new.replicas)
     ]

@@ -16,7 +16,7 @@ from connserver.admin.client import Admin
 from connserver.admin.following import follow_operations
 from connserver.admin.nodes.group_ports import next_ports
 from connserver.admin.nodes.pauses import SplitPause
-from connserver.admin.operations import Effect, Group, Progress, operation
+from connserver.admin.operations import Effect, Group, Progress, ask_once, operation
 from connserver.admin.polling import POLL_INTERVAL_S, retry
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import live_nodes
@@ -59,17 +59,29 @@ def split_group(
 
     If the group is being split already, this follows that split.
     """
-    status = admin.call(GetStatus())
-    pending = next((each for each in status.operations if each.kind == "split"), None)
-    if pending is None:
-        new = _start_split(admin, status, group, approve)
-    elif pending.subject == f"group {group}":
+    approve = ask_once(approve)
+    plan: SplitPlan | None = None
+
+    def start() -> int:
+        nonlocal plan
+        if plan is not None and plan.groups.firsts[-1] in admin.groups.firsts:
+            # Another command has made this split, or a request of this one whose reply was lost.
+            return admin.groups.firsts.index(plan.groups.firsts[-1])
+        status = admin.call(GetStatus())
+        pending = next((each for each in status.operations if each.kind == "split"), None)
+        if pending is None:
+            plan = _plan_split(admin, status, group)
+            approve(plan)
+            _reserve(admin, plan.groups)
+            return plan.new_group
+        if pending.subject != f"group {group}":
+            raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
         progress.say(f"Group {group} is already being split.")
-        new = len(status.groups)
-        if pending.step > SPLIT_STEP:  # the status already lists the new group
-            new -= 1
-    else:
-        raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
+        is_listed = pending.step > SPLIT_STEP
+        return len(status.groups) - 1 if is_listed else len(status.groups)
+
+    new = admin.with_stamp(start)
+    admin.release_stamp()  # that of `grow_groups`
     progress.say(f"Waiting for the workers of group {new} to start")
     pause = SplitPause(admin, group, new)
 
@@ -87,22 +99,18 @@ def split_group(
     return Split(group=group, new=new, took_ms=round(pause.longest_s * 1000))
 
 
-def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[SplitPlan], None]) -> int:
-    """Ask for approval and reserve the new group, whose number is returned."""
-    before = admin.groups
-    after = groups_after_split(before, group)
-    new = len(before)
+def _plan_split(admin: Admin, status: Status, group: int) -> SplitPlan:
+    after = groups_after_split(admin.groups, group)
+    new = len(admin.groups)
     refuse_split(status, group)
-    approve(SplitPlan(group, new, after, next_ports(admin.config, new)))
-    if admin.groups != before:  # the operator may have taken long to answer
-        raise ClusterError(
-            "nothing was changed: another command split a group concurrently; see `cs-cluster status`"
-        )
+    return SplitPlan(group, new, after, next_ports(admin.config, new))
+
+
+def _reserve(admin: Admin, after: Groups) -> None:
     call_when_free(admin, ReserveSplit(group=0, firsts=list(after.firsts)))
     # The cluster would do this itself, but only once group 0's primary has reported the reservation.
     with suppress(ClusterError):
         admin.call(PrepareGroup(firsts=list(after.firsts)))
-    return new
 
 
 def refuse_split(status: Status, group: int) -> None:

@@ -14,8 +14,8 @@ from connserver.admin.following import follow_operations
 from connserver.admin.nodes.failover import PartlyBalanced, balance
 from connserver.admin.nodes.group_memory import MachineMemory, forecast_memory
 from connserver.admin.nodes.group_ports import check_ports
-from connserver.admin.nodes.groups import Split, SplitPlan, groups_after_split, refuse_split, split_group
-from connserver.admin.operations import Effect, Progress, operation
+from connserver.admin.nodes.groups import Split, groups_after_split, refuse_split, split_group
+from connserver.admin.operations import Effect, Progress, ask_once, ignore, operation
 from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
@@ -54,6 +54,7 @@ def plan_growth(admin: Admin, count: int | None, progress: Progress) -> GrowthPl
     """Plan for at least `count` groups, once a pending split has ended. Raises ClusterError if impossible."""
     admin.call(GetStatus())  # fails at once if the cluster does not run
     status = follow_operations(admin, lambda each: each.kind == "split", progress.say)
+    admin.check_stamp()  # nobody is asked about the groups from before that split
     count = count or status.suggested_groups
     if not count:
         raise ClusterError(
@@ -85,13 +86,25 @@ def grow_groups(
     admin: Admin, count: int | None = None, *, approve: Callable[[GrowthPlan], None], progress: Progress
 ) -> Growth:
     """Split the largest groups until there are `count`, by default as many as suit the machines."""
-    plan = plan_growth(admin, count, progress)
-    approve(plan)
+    approve = ask_once(approve, key=lambda plan: (plan.after, plan.sources, plan.ports))
     splits: list[Split] = []
+
+    def agree() -> GrowthPlan:
+        plan = plan_growth(admin, count, progress)
+        approve(plan)
+        admin.check_stamp()
+        return plan
+
+    def split_largest() -> Split | None:
+        if len(admin.groups) >= plan.after:  # the splits of other commands count too
+            return None
+        source = _largest(admin.groups)
+        progress.say(f"Split {len(admin.groups) - plan.before + 1} of {len(plan.sources)}: group {source}")
+        return split_group.function(admin, source, approve=ignore, progress=progress)
+
+    plan = admin.with_stamp(agree)
     try:
-        for new, source in enumerate(plan.sources, plan.before):
-            progress.say(f"Split {len(splits) + 1} of {len(plan.sources)}: group {source}")
-            split = split_group.function(admin, source, approve=partial(_expect, new), progress=progress)
+        while split := admin.with_stamp(split_largest):
             progress.say(f"Group {split.new} was served after a pause of {split.took_ms} ms.")
             splits.append(split)
         progress.say("Spreading the primaries")
@@ -107,9 +120,3 @@ def grow_groups(
 def _largest(groups: Groups) -> int:
     sizes = [last - first for first, last in map(groups.partitions, groups)]
     return sizes.index(max(sizes))
-
-
-def _expect(new_group: int, split: SplitPlan) -> None:
-    """Two commands together must not create more groups than either operator has approved."""
-    if split.new_group != new_group:
-        raise ClusterError("another command has split a group meanwhile; see `cs-cluster status`")

@@ -153,6 +153,8 @@ class NodeList:
         """Write cluster.toml, change the settings, and wait until the nodes have restarted."""
         path = self.file_config.file
         if path.read_bytes() != self._file_content:
+            read_snapshot(self._admin)  # waits for this host's nodes, if another node change has edited it
+            self._admin.check_stamp()
             raise ClusterError(f"{path} was edited meanwhile. Nothing was changed; run the command again")
         # Reporting a file with pending edits as read would keep the next start from applying them.
         read_file = "" if edit.has_pending_edits else shared_text(edit.file_config)

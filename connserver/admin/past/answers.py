@@ -9,10 +9,11 @@ from connserver.admin.client import Admin
 from connserver.admin.past.object_file import ObjectFile
 from connserver.cluster.admin_api import objects, players, worlds
 from connserver.cluster.admin_api.server import Handlers, parse_request
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, NotFound
 from connserver.limits import ADMIN_ROWS
-from connserver.protocol.ids import Groups, even_groups, format_oid, named_id, parse_oid
+from connserver.protocol.ids import even_groups, format_oid, named_id, parse_oid
 from partition.interface.objects import Masking
 from partition.interface.past import PLUGIN_SET_KIND, USER_ROLE, TextSearch, describe_object, read_outline
 
@@ -38,10 +39,9 @@ class PastAdmin(Admin):
             worlds.ListZones.handled_by(self._list_worlds),
         )
 
-    @property
-    def groups(self) -> Groups:
+    def read_stamp(self) -> Stamp:
         """See `Admin`."""
-        return even_groups(1)
+        return Stamp(firsts=even_groups(1).firsts)
 
     def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
         """See `Admin`."""

@@ -108,4 +108,5 @@ def remove_from_board(admin: Admin, name: Name, player: Name, previous: bool = F
     """Remove the row with the name `player`. Returns the state of the board afterwards, without rows."""
     board = Board(admin, name, previous=previous)
     board.remove(player)
+    admin.release_stamp()
     return board.read(0, 0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver.admin.client import Admin
 from connserver.admin.nodes.groups import call_when_free
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, operation, stamped
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.players import GetOccupancy, LimitPlayers, Occupancy
@@ -16,6 +16,7 @@ def limit_players(admin: Admin, limit: int) -> Empty:
     return call_when_free(admin, LimitPlayers(group=0, limit=limit))
 
 
+@stamped
 def occupancy(admin: Admin) -> Occupancy:
     """Return the limit, and the players and waiting logins of the whole game."""
     groups = [admin.call(GetOccupancy(group)) for group in admin.groups]

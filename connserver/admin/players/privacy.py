@@ -9,7 +9,7 @@ from typing import Final
 from connserver.admin.client import Admin
 from connserver.admin.entities import stored_id
 from connserver.admin.methods import call_method, parse_reply
-from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.operations import Effect, Name, operation, stamped
 from connserver.admin.players.users import identify_user, require_user
 from connserver.admin.polling import attempts
 from connserver.admin.roles import OPERATOR
@@ -103,6 +103,7 @@ def _collect_part(admin: Admin, call: _PendingCall) -> object:
 
 
 @operation("user.delete", OPERATOR, Effect.DISRUPTS)
+@stamped
 def erase_user(
     admin: Admin,
     user: Name,
@@ -113,6 +114,7 @@ def erase_user(
     """Erase a user, and wait as `wait_for_erasure` does. Without `must_exist`, `user` is a login name."""
     name = require_user(admin, user).user if must_exist else user
     admin.call(EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name))
+    admin.release_stamp()
     return wait_for_erasure(admin, name, timeout_s, lambda erasure: None)
 
 
@@ -142,6 +144,7 @@ def find_erasure(admin: Admin, user: str) -> Erasure | None:
     return erasures[-1] if erasures else None
 
 
+@stamped
 def all_erasures(admin: Admin) -> list[Erasure]:
     """Return the unfinished erasures of all groups."""
     return [erasure for group in admin.groups for erasure in admin.call(ListErasures(group=group)).erasures]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation, stamped
 from connserver.admin.paging import read_page
 from connserver.admin.players.users import login_name_of
 from connserver.admin.roles import MODERATOR, VIEWER
@@ -55,6 +55,7 @@ def list_sessions(admin: Admin, search: Text = "", after: Text = "", limit: Limi
     return Sessions([Session(**asdict(row), group=group) for group, row in page.rows], page.next)
 
 
+@stamped
 def all_sessions(admin: Admin, user: str | None = None) -> list[Session]:
     """Return all sessions, or all sessions of one user."""
     name = None if user is None else login_name_of(admin, user)
@@ -68,6 +69,7 @@ def all_sessions(admin: Admin, user: str | None = None) -> list[Session]:
 
 
 @operation("session.kick", MODERATOR, Effect.DISRUPTS)
+@stamped
 def kick_user(admin: Admin, user: Name) -> KickedUser:
     """End all sessions of a user, who can log in again. Raises NoSession."""
     name = login_name_of(admin, user)

@@ -17,7 +17,7 @@ from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, parse_reply
-from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation, stamped
 from connserver.admin.paging import FIRST_PAGE, PAGE_TIMEOUT_S, read_page
 from connserver.admin.players.accounts import account_of, find_account, register_account
 from connserver.admin.players.names import (
@@ -265,6 +265,7 @@ def _search_names(
 
 
 @operation("user.role", OPERATOR, Effect.CHANGES)
+@stamped
 def change_roles(
     admin: Admin, user: Name, add: Sequence[Name] = (), remove: Sequence[Name] = ()
 ) -> GrantedRoles:

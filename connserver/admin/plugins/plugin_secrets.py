@@ -104,19 +104,23 @@ def _call_all_groups(
     admin: Admin, request_for: Callable[[int], Request[ResultT]], show: Callable[[str], None]
 ) -> list[ResultT]:
     """Send a request to every group, including any that a split adds in the meantime."""
-    results: list[ResultT] = []
+    results: dict[int, ResultT] = {}
+
+    def call_all() -> None:
+        for group in admin.groups:
+            show(f"group {group + 1} of {len(admin.groups)}")
+            # The first answer counts: a repeated removal finds nothing.
+            results.setdefault(group, _call_through_failover(admin, request_for(group)))
+
     try:
-        while len(results) < (group_count := len(admin.groups)):
-            group = len(results)
-            show(f"group {group + 1} of {group_count}")
-            results.append(_call_through_failover(admin, request_for(group)))
+        admin.with_stamp(call_all)
     except ClusterError as error:
         if not results or not request_for(0).command.mutates:
             raise
         raise ClusterError(
             f"{error}. Only {len(results)} of the partition groups have the change, so repeat this command"
         ) from None
-    return results
+    return list(results.values())
 
 
 def _call_through_failover(admin: Admin, request: Request[ResultT]) -> ResultT:

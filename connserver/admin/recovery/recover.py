@@ -10,7 +10,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, ask_once, operation
 from connserver.admin.polling import until
 from connserver.admin.recovery.loans import release_orphaned_loans
 from connserver.admin.recovery.rewind import RewindDecision, decide_for_cluster, decide_for_sources
@@ -97,33 +97,41 @@ def recover(
 
     Nothing changes before `approve` has returned. An archive of another cluster is taken over first.
     """
-    survey = Survey(admin, warn)
-    survey.refuse_isolated_node()
-    survey.await_starting_database()
-    owner = survey.foreign_owner(groups[0] if groups else 0)
-    is_foreign = owner is not None
-    if is_foreign and groups:
-        raise ClusterError(
-            "the archive has a different cluster id, and can only be taken over as a whole: use --all"
+    approve = ask_once(approve)
+
+    def agree() -> RecoveryPlan:
+        survey = Survey(admin, warn)
+        survey.refuse_isolated_node()
+        survey.await_starting_database()
+        owner = survey.foreign_owner(groups[0] if groups else 0)
+        is_foreign = owner is not None
+        if is_foreign and groups:
+            raise ClusterError(
+                "the archive has a different cluster id, and can only be taken over as a whole: use --all"
+            )
+        sources, rewind = _choose_state(
+            admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
         )
-    sources, rewind = _choose_state(
-        admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
-    )
+        plan = RecoveryPlan(sources, owner, rewind, can_tear_transactions=not rewind.is_consistent)
+        if sources:
+            approve(plan)
+            admin.check_stamp()  # the steps carry no stamp, because each new era would make it stale
+        return plan
+
+    plan = admin.with_stamp(agree)
     status = admin.call(GetStatus())
-    if not sources:
+    if not plan.sources:
         _require_game(admin, warn)
         # An earlier run may have ended before it released the loans.
         return _release_loans(admin, Recovered(groups=[]), warn)
-    plan = RecoveryPlan(sources, owner, rewind, can_tear_transactions=not rewind.is_consistent)
-    approve(plan)
-    if is_foreign or plan.replaced_groups or plan.rewind.rewinds:
+    if plan.owner is not None or plan.replaced_groups or plan.rewind.rewinds:
         _take_archive(admin, plan)
-    if rewind.rewinds and len(sources) < len(status.groups):
+    if plan.rewind.rewinds and len(plan.sources) < len(status.groups):
         warn("The other groups are rolled back too, but stay down until `cs-cluster recover --all`.")
         # From another node's cache, the next command would take a superseded log for the current one.
         admin.clock.sleep(ARCHIVE_CACHE_S)
-    result = _begin_eras(admin, sources)
-    if rewind.rewinds:
+    result = _begin_eras(admin, plan.sources)
+    if plan.rewind.rewinds:
         return result
     return _release_loans(admin, result, warn)
 

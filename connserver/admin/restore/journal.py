@@ -34,6 +34,7 @@ class Order(Struct, frozen=True, kw_only=True):
     * `leader`: a node of the machine that loads the backup.
     * `initial_groups`, `firsts`: the setting `partition_groups`, and the groups including splits.
     * `leave_out`: the values of --leave-out.
+    * `former_groups`: the number of the present groups; release 0.8.0 leaves it out.
     """
 
     cluster_id: str
@@ -44,6 +45,7 @@ class Order(Struct, frozen=True, kw_only=True):
     initial_groups: int
     firsts: tuple[int, ...]
     leave_out: tuple[str, ...] = ()
+    former_groups: int | None = None
 
 
 class Journal(Struct, frozen=True):

@@ -17,7 +17,13 @@ from connserver.admin.restore.journal import (
 )
 from connserver.admin.restore.planning import Plan, RestorePreview, plan_restore
 from connserver.admin.restore.source import Selection
-from connserver.admin.restore.steps import restore_task, resume_task, run_step, wait_until_served
+from connserver.admin.restore.steps import (
+    require_current,
+    restore_task,
+    resume_task,
+    run_step,
+    wait_until_served,
+)
 from connserver.admin.restore.switch import aside_folder
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig
@@ -101,5 +107,6 @@ class LocalGame:
 
     def restore(self, order: Order) -> RestoreResult:
         """Replace the game data."""
+        require_current(self.config, order)  # the task checks too, but its errors arrive without their type
         run_step(self.config, restore_task, order, progress=self.progress)
         return await_result(self.config, order, self.progress)

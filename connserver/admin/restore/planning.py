@@ -134,6 +134,7 @@ def plan_restore(
     with staging(config):
         Runner(config).check()
         former_id = present_id(config)
+        former_groups = current_group_count(config)
         progress.show("counting the present objects")
         present = _read_present(config, former_id)
         if callable(source):
@@ -165,6 +166,7 @@ def plan_restore(
         initial_groups=config.cluster.partition_groups,
         firsts=firsts,
         leave_out=leave_out,
+        former_groups=former_groups,
     )
     preview = RestorePreview(
         cluster=config.cluster.name,

@@ -36,7 +36,8 @@ from connserver.cluster.admin_api.status import Status
 from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
-from connserver.errors import ClusterError, ConnServerError
+from connserver.config.groups import current_group_count
+from connserver.errors import ClusterError, ConnServerError, StalePlan
 
 STEPS: Final = (
     "checking the plugins",
@@ -97,7 +98,7 @@ def check_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     """On the leader: make the checks of an `Order` that need the operator's consent, because code runs."""
     order = msgspec.json.decode(arguments[0], type=Order)
     _begin(task, CHECK)
-    _require_current(admin.config, order)
+    require_current(admin.config, order)
     require_loadable_code(admin.config, staged_backup(admin.config, order.cluster_id))
     if is_running(admin.config):
         protect_last_copies(admin, [order.nodes], task.say)
@@ -140,11 +141,17 @@ def _begin(task: HostTask, step: int) -> None:
     task.say(STEPS[step - 1].capitalize())
 
 
-def _require_current(config: ClusterConfig, order: Order) -> None:
+def require_current(config: ClusterConfig, order: Order) -> None:
+    """Check an order's stamp against this machine's files, because the game may be stopped."""
     if not staged_backup(config, order.cluster_id).exists():  # planning another restore deletes it
         raise ClusterError(SUPERSEDED)
-    if present_id(config) != order.former_id:
+    if present_id(config) != order.former_id:  # with a new plan, `--before restore` would undo that one
         raise ClusterError(SUPERSEDED)
+    active = active_config(config)
+    if {node.name for node in active.nodes} != set(order.nodes):
+        raise StalePlan.because("the nodes were changed")
+    if order.former_groups not in (None, current_group_count(active)):
+        raise StalePlan.because("a group was split")
 
 
 def _stop(config: ClusterConfig, order: Order, runner: Runner, task: HostTask) -> None:
@@ -155,7 +162,7 @@ def _stop(config: ClusterConfig, order: Order, runner: Runner, task: HostTask) -
 
 def _load(admin: Admin, order: Order, heads: Heads, task: HostTask) -> None:
     config = active_config(admin.config)
-    _require_current(config, order)
+    require_current(config, order)
     if read_journal(config) != Journal(order):  # this machine has rebooted, and abandoned the restore
         raise ClusterError(SUPERSEDED)
     with audited(admin, "restore", OPERATOR, {"moment": order.moment, "replaced": order.former_id}):

@@ -83,6 +83,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     )
     try:
         admin.call(request)
+        admin.release_stamp()
         _wait_for_result(admin, undo)
         plan.remaining += _recheck(admin, plan)
     except KeyboardInterrupt as interrupt:

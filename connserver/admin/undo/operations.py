@@ -6,12 +6,12 @@ The caller keeps the plan between them, so the console does not serve them as th
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Name, Text, operation
+from connserver.admin.operations import Effect, Name, Text, operation, stamped
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.times import parse_past_time
 from connserver.cluster.admin_api.worlds import DescribeArea
@@ -59,19 +59,25 @@ def prepare_undo(
         if since is None or has_options_for_actions:
             raise ValueError("an area needs `since`, and takes no user, action, counter or write-off")
         request = DescribeArea(group=0, world=world, map=map, instance=instance, corners=parse_area(area))
-        with admin.retrying() as retrying:
-            return plan_area(retrying, request, parse_past_time(since), options)
+        start = parse_past_time(since)
+        return _plan(admin, lambda reader: plan_area(reader, request, start, options))
     if world or map or instance or spared:
         raise ValueError("a world, a map, an instance and spared entities need an `area`")
     if user is not None and since is not None and action is None:
         start = parse_past_time(since)
-        with admin.retrying() as retrying:
-            return plan_user(retrying, user, start, options)
+        return _plan(admin, lambda reader: plan_user(reader, user, start, options))
     if action is not None and user is None and since is None:
         action_id = UUID(action)
-        with admin.retrying() as retrying:
-            return plan_action(retrying, action_id, options)
+        return _plan(admin, lambda reader: plan_action(reader, action_id, options))
     raise ValueError("specify `user` and `since`, `area` and `since`, or `action`")
+
+
+@stamped
+def _plan(admin: Admin, make: Callable[[Admin], Plan]) -> Plan:
+    with admin.retrying() as retrying:
+        plan = make(retrying)
+    plan.stamp = admin.stamp
+    return plan
 
 
 def parse_area(text: str) -> tuple[int, int, int, int] | None:
@@ -89,8 +95,9 @@ def parse_area(text: str) -> tuple[int, int, int, int] | None:
 
 @operation("undo.run", OPERATOR, Effect.DISRUPTS, in_console=False)
 def run_undo(admin: Admin, *, plan: Plan) -> UUID:
-    """Execute a plan, wait for its end, and return the id of the undo."""
+    """Execute a plan, wait for its end, and return the id of the undo. Raises StalePlan."""
     from connserver.admin.undo.execution import execute
 
     with admin.retrying() as retrying:
+        retrying.stamp = plan.stamp
         return execute(retrying, plan)

@@ -42,6 +42,7 @@ from connserver.admin.undo.ordering import newest_first
 from connserver.admin.undo.past import Past
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.records import replace as replace_image
@@ -144,7 +145,7 @@ class Plan:
     `remaining` describes what else is known to stay. After the execution, `follow_up` does what cannot be
     planned, and both it and `recheck` return more of what stays.
     `area` names the area that is restored. `undone` then lists only the parts of actions that lie in it.
-    `known_undos` are those that had begun when it was made.
+    `known_undos` are those that had begun when it was made, and `stamp` is the cluster's of that time.
     """
 
     masking: Masking
@@ -160,6 +161,7 @@ class Plan:
     recheck: Callable[[Admin, HistoryReader], list[str]] | None = None
     area: str = ""
     known_undos: frozenset[UUID] = frozenset()
+    stamp: Stamp | None = None
 
     @property
     def is_complete(self) -> bool:

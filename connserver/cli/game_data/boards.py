@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 import click
 from msgspec import UNSET
 
+from connserver.admin.operations import ask_once
 from connserver.admin.players.boards import PAGE_ROWS, Board, BoardPage, BoardRow, remove_from_board
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
@@ -95,14 +97,19 @@ def remove_command(
     Example:
       cs-cluster board remove week mallory --previous
     """
-    with admin(context) as cluster:
-        player = choose_user(cluster, player, is_login=is_login, harms=True, is_irreversible=True)
+    approve = ask_once(partial(confirm, yes=yes))
+
+    def find_and_remove() -> tuple[BoardRow, str, BoardPage]:
         board = Board(cluster, name, previous=previous)
         with TerminalProgress() as progress:
             row = board.find(player, lambda rows: progress.show(f"searched {counted(rows, 'row')}"))
         removal = f"{row.name} (place {row.place}, score {row.score}) from {board}"
-        confirm(f"Remove {removal}? This cannot be undone.", yes=yes)
-        page = remove_from_board(cluster, name, row.name, previous)
+        approve(f"Remove {removal}? This cannot be undone.")
+        return row, removal, remove_from_board(cluster, name, row.name, previous)
+
+    with admin(context) as cluster:
+        player = choose_user(cluster, player, is_login=is_login, harms=True, is_irreversible=True)
+        row, removal, page = cluster.with_stamp(find_and_remove)
     if as_json:
         print_json({"removed": row, "prizes_at": None if page.prizes_at is UNSET else page.prizes_at})
         return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 import click
@@ -19,7 +20,7 @@ from connserver.admin.calls import (
     retry_all_calls,
     retry_call,
 )
-from connserver.cli.confirmation import confirm
+from connserver.cli.confirmation import run_confirmed
 from connserver.cli.find import admin
 from connserver.cli.output import (
     Column,
@@ -271,8 +272,8 @@ def remove_command(
     _check_id(call)
     with admin(context) as cluster:
         exceptions = "A repeating timer skips only this run, and a provider can resend a failed webhook."
-        confirm(f"Remove {call}? It will not run. {exceptions}", yes=yes)
-        abandoned = abandon_job(cluster, call)
+        question = f"Remove {call}? It will not run. {exceptions}"
+        abandoned = run_confirmed(cluster, lambda: question, partial(abandon_job, cluster, call), yes=yes)
     if as_json:
         print_json(abandoned)
     else:
@@ -284,10 +285,10 @@ call_command = hidden_alias("call", parked_command)
 
 
 def _abandon_discarded(context: click.Context, yes: bool, as_json: bool) -> None:
-    with admin(context) as cluster:
-        confirm("Empty the list of discarded work? Nothing else says what players are owed.", yes=yes)
-        with TerminalProgress(quiet=as_json) as progress:
-            counts = abandon_discarded(cluster, progress=progress)
+    question = "Empty the list of discarded work? Nothing else says what players are owed."
+    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+        abandon = partial(abandon_discarded, cluster, progress=progress)
+        counts = run_confirmed(cluster, lambda: question, abandon, yes=yes)
     if as_json:
         print_json(counts)
     else:
@@ -296,9 +297,9 @@ def _abandon_discarded(context: click.Context, yes: bool, as_json: bool) -> None
 
 def _abandon_waiting(context: click.Context, job: str, user: str, yes: bool, as_json: bool) -> None:
     which = (f" of {job}" if job else "") + (f" for {user}" if user else "")
-    with admin(context) as cluster:
-        confirm(f"Remove all waiting jobs{which}? They will not run.", yes=yes)
-        with TerminalProgress(quiet=as_json) as progress:
-            counts = abandon_waiting_jobs(cluster, job, user, progress=progress)
+    question = f"Remove all waiting jobs{which}? They will not run."
+    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+        abandon = partial(abandon_waiting_jobs, cluster, job, user, progress=progress)
+        counts = run_confirmed(cluster, lambda: question, abandon, yes=yes)
     if as_json:
         print_json(counts)

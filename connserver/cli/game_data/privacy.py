@@ -22,7 +22,7 @@ from connserver.admin.players.privacy import (
     wait_for_erasure,
 )
 from connserver.admin.players.users import User, find_user, login_name_of
-from connserver.cli.confirmation import confirm
+from connserver.cli.confirmation import run_confirmed
 from connserver.cli.find import admin
 from connserver.cli.game_data.user_argument import choose_user, login_option
 from connserver.cli.output import echo, json_option, print_json
@@ -93,9 +93,7 @@ def delete_command(
         if is_resuming:
             result = _follow(cluster, name, wait_s)
         elif stored is not None or force:
-            confirm(f"{_describe_loss(cluster, name, stored)} This cannot be undone. Erase {name}?", yes=yes)
-            echo(f"erasing {name}; if this command is interrupted, repeat it with that login name", err=True)
-            result = erase_user(cluster, name, must_exist=False, timeout_s=0)
+            result = _confirm_and_erase(cluster, name, yes=yes)
             if not result.done:
                 result = _follow(cluster, name, wait_s)
         else:
@@ -114,6 +112,18 @@ def delete_command(
 
 
 COMMANDS: Final = (export_command, delete_command)
+
+
+def _confirm_and_erase(cluster: Admin, name: str, *, yes: bool) -> FinishedErasure | UnfinishedErasure:
+    def question() -> str:
+        loss = _describe_loss(cluster, name, find_user(cluster, name))
+        return f"{loss} This cannot be undone. Erase {name}?"
+
+    def erase() -> FinishedErasure | UnfinishedErasure:
+        echo(f"erasing {name}; if this command is interrupted, repeat it with that login name", err=True)
+        return erase_user(cluster, name, must_exist=False, timeout_s=0)
+
+    return run_confirmed(cluster, question, erase, yes=yes)
 
 
 def _names_erased_user(cluster: Admin, name: str, *, force: bool) -> bool:

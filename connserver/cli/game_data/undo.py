@@ -9,7 +9,7 @@ from uuid import UUID
 
 import click
 
-from connserver.admin.operations import audited
+from connserver.admin.operations import ask_once, audited
 from connserver.admin.times import format_time
 from connserver.admin.undo.operations import parse_area, prepare_undo, run_undo
 from connserver.cli.confirmation import confirm
@@ -159,11 +159,19 @@ def undo_command(
             parse_area(area)
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint="--area") from None
-    undo = None
     action_id = None if action is None else str(action)
-    with admin(context) as cluster:
-        if user:
-            user = choose_user(cluster, user, is_login=is_login, harms=True)
+
+    def review(plan: Plan) -> None:
+        for note in plan.notes:
+            echo(note, err=True)
+        if not as_json:
+            print_plan(plan, write_off=write_off)
+        if plan.objects and not dry_run:
+            confirm("Restore this?" if area else "Undo this?", yes=yes)
+
+    approve = ask_once(review, key=summarize)
+
+    def plan_and_run() -> tuple[Plan, UUID | None]:
         plan = prepare_undo(
             cluster,
             user=user,
@@ -180,17 +188,20 @@ def undo_command(
             instance=instance,
             spared=entities,
         )
-        for note in plan.notes:
-            echo(note, err=True)
+        approve(plan)
+        if dry_run or not plan.objects:
+            return plan, None
+        printed_count = len(plan.remaining)  # the execution can add more
+        undo = _run_audited(cluster, plan, {**context.params, "user": user})
         if not as_json:
-            print_plan(plan, write_off=write_off)
-        if plan.objects and not dry_run:
-            confirm("Restore this?" if area else "Undo this?", yes=yes)
-            printed_count = len(plan.remaining)  # the execution can add more
-            undo = _run_audited(cluster, plan, {**context.params, "user": user})
-            if not as_json:
-                for line in plan.remaining[printed_count:]:
-                    echo(line)
+            for line in plan.remaining[printed_count:]:
+                echo(line)
+        return plan, undo
+
+    with admin(context) as cluster:
+        if user:
+            user = choose_user(cluster, user, is_login=is_login, harms=True)
+        plan, undo = cluster.with_stamp(plan_and_run)
     if as_json:
         print_json(summarize(plan, undo))
     elif undo is not None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.operations import ask_once
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
@@ -56,14 +57,17 @@ def apply_command(
       cs-cluster apply --undo
     """
     from connserver.admin.client import Admin
-    from connserver.admin.host.apply import apply_settings, plan_apply
+    from connserver.admin.following import with_stamp_after_restart
+    from connserver.admin.host.apply import ApplyResult, apply_settings, plan_apply
     from connserver.config import Locations
 
     def print_differences(differences: Sequence[Difference]) -> None:
         progress.say(describe_differences(differences))
 
-    config = load(context, file)
-    with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress(quiet=as_json) as progress:
+    approve = plan_approver(yes=yes)
+
+    def plan_and_apply() -> ApplyResult:
+        cluster.config = load(context, file)  # the change that has overtaken a plan may have edited the file
         plan = plan_apply(
             cluster,
             undo=undo,
@@ -73,10 +77,14 @@ def apply_command(
         )
         describe_plan(plan, progress.say)
         if dry_run:
-            result = plan.result(is_applied=False)
-        else:
-            confirm_plan(plan, yes=yes)
-            result = apply_settings(cluster, file, undo, plan=plan, say=progress.say)
+            return plan.result(is_applied=False)
+        approve(plan)
+        return apply_settings(cluster, file, undo, plan=plan, say=progress.say)
+
+    config = load(context, file)
+    with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress(quiet=as_json) as progress:
+        # An undo that was planned again would revert the other command's change, so it is refused instead.
+        result = plan_and_apply() if undo else with_stamp_after_restart(cluster, plan_and_apply)
     if as_json:
         print_json(result)
     elif undo and not dry_run:
@@ -96,10 +104,14 @@ def describe_plan(plan: ApplyPlan, say: Callable[[str], None]) -> None:
         say(_describe_restart(nodes, is_alone=len(plan.change.config.nodes) == 1))
 
 
-def confirm_plan(plan: ApplyPlan, *, yes: bool) -> None:
-    """Ask before nodes restart or data is deleted."""
-    question = "Delete this data and restart them now?" if plan.deletes else "Restart them now?"
-    confirm(question, yes=yes or not plan.change.nodes)
+def plan_approver(*, yes: bool) -> Callable[[ApplyPlan], None]:
+    """Return a function that asks before nodes restart or data is deleted, once for equal plans."""
+
+    def approve(plan: ApplyPlan) -> None:
+        question = "Delete this data and restart them now?" if plan.deletes else "Restart them now?"
+        confirm(question, yes=yes or not plan.change.nodes)
+
+    return ask_once(approve, key=lambda plan: plan.result(is_applied=True))
 
 
 def _describe_restart(nodes: Sequence[str], *, is_alone: bool) -> str:

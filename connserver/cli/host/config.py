@@ -11,7 +11,7 @@ from connserver.admin.host.settings_edit import Draft, edit_settings, open_draft
 from connserver.admin.host.settings_file import show_settings
 from connserver.cli.confirmation import at_terminal
 from connserver.cli.find import admin, load
-from connserver.cli.host.apply import UNCHANGED, confirm_plan, describe_differences, describe_plan
+from connserver.cli.host.apply import UNCHANGED, describe_differences, describe_plan, plan_approver
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import yes_option
 from connserver.errors import ConnServerError
@@ -74,15 +74,22 @@ def edit(context: click.Context, yes: bool) -> None:
     Example:
       cs-cluster config edit
     """
-    with admin(context) as cluster, TerminalProgress() as progress:
-        draft = open_draft(cluster)
-        text, plan = _edit_until_valid(context, cluster, draft)
+    approve = plan_approver(yes=yes)
+    text = ""
+
+    def plan_and_apply() -> None:
+        nonlocal text
+        text, plan = _edit_until_valid(context, cluster, draft, text)
         if plan is None:
             echo(UNCHANGED)
             return
         describe_plan(plan, progress.say)
-        confirm_plan(plan, yes=yes)
+        approve(plan)
         edit_settings(cluster, draft=draft, text=text, plan=plan, say=progress.say)
+
+    with admin(context) as cluster, TerminalProgress() as progress:
+        draft = open_draft(cluster)
+        cluster.with_stamp(plan_and_apply)
 
 
 @config_command.command("pull")
@@ -101,11 +108,19 @@ def pull(context: click.Context) -> None:
         echo("\n".join([*map(str, added), f"{cluster.config.file.name} is up to date."]))
 
 
-def _edit_until_valid(context: click.Context, cluster: Admin, draft: Draft) -> tuple[str, ApplyPlan | None]:
-    """Return the edited text and its plan, or no plan if nothing was edited. A rejected edit is not lost."""
-    text = draft.text
+def _open_editor(text: str) -> str:
+    return click.edit(text, extension=".toml", require_save=False) or ""
+
+
+def _edit_until_valid(
+    context: click.Context, cluster: Admin, draft: Draft, edited: str
+) -> tuple[str, ApplyPlan | None]:
+    """Return the edited text and its plan, or no plan if nothing was edited. A rejected edit is not lost.
+
+    `edited` is the text of a stale plan, which needs no editor unless it is rejected now.
+    """
+    text = edited or _open_editor(draft.text)
     while True:
-        text = click.edit(text, extension=".toml", require_save=False) or ""
         if text.splitlines() == draft.text.splitlines() or not text.strip():
             return text, None
         try:
@@ -118,6 +133,7 @@ def _edit_until_valid(context: click.Context, cluster: Admin, draft: Draft) -> t
             )
         except ConnServerError as error:
             if at_terminal() and click.confirm(f"{error}\nEdit again?", default=True, err=True):
+                text = _open_editor(text)
                 continue
             with tempfile.NamedTemporaryFile(
                 "w", encoding="utf-8", prefix="cluster-", suffix=".toml", delete=False

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.operations import ask_once
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import dry_run_option, yes_option
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StalePlan
 
 if TYPE_CHECKING:
     from connserver.admin.restore.local import LocalGame, RestoreResult
@@ -134,7 +135,7 @@ def _restore(
     from msgspec.structs import replace
 
     from connserver.admin.restore.local import RestoreResult
-    from connserver.admin.restore.planning import describe_restore
+    from connserver.admin.restore.planning import RestorePreview, describe_restore
 
     say = partial(echo, err=as_json)
     if (unfinished := game.interrupted()) is not None:
@@ -146,24 +147,33 @@ def _restore(
             say("The earlier restore is now complete. If you want another moment, run this command again.")
             return result
         say("The earlier restore had changed nothing.")
-    plan = game.plan(selection, leave_out)
-    try:
-        say(f"To restore {plan.preview.cluster}:")
-        for line in describe_restore(plan.preview, time.time()):
+
+    def review(preview: RestorePreview) -> None:
+        say(f"To restore {preview.cluster}:")
+        for line in describe_restore(preview, time.time()):
             say(f"  - {line}")
-        if plan.preview.loses_last_changes and not (allow_harm or dry_run):
+        if preview.loses_last_changes and not (allow_harm or dry_run):
             raise ClusterError(
                 "nothing was restored, because the game's last changes cannot be saved. Start the game and "
                 "repeat this command, or pass --allow-harm if it cannot start"
             )
         confirm("Restore now?", yes=yes or dry_run)
-    except BaseException:
-        game.discard(plan.order)
-        raise
-    if dry_run:
-        game.discard(plan.order)
-        return RestoreResult(restored=False, moment=plan.order.moment, preview=plan.preview)
-    return replace(game.restore(plan.order), preview=plan.preview)
+
+    approve = ask_once(review, key=lambda preview: replace(preview, present_objects=None))
+    while True:
+        plan = game.plan(selection, leave_out)
+        try:
+            approve(plan.preview)
+        except BaseException:
+            game.discard(plan.order)
+            raise
+        if dry_run:
+            game.discard(plan.order)
+            return RestoreResult(restored=False, moment=plan.order.moment, preview=plan.preview)
+        try:
+            return replace(game.restore(plan.order), preview=plan.preview)
+        except StalePlan:
+            say("The cluster has changed meanwhile, so the restore is planned again.")
 
 
 def _print_result(result: RestoreResult, words: tuple[str, ...]) -> None:

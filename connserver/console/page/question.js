@@ -13,6 +13,7 @@ const NOTICE_MS = 10_000;
  *   `fields`: [{name, title, value, kind: "text" | "long" | "number" or a list of [value, title], hint}];
  *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
  *   `prepare()`: returns a preview of the effect, as a string;
+ *   `replan()`: shows a new plan, if the cluster has changed since the one on the page;
  *   `consents`: [{title, name}]: if the action is refused for lack of the argument `name`, a checkbox offers to repeat it with that.
  * `done(result)` returns the notice to show, as a string or [text, [link text, URL]]. `then(result)` is called last. */
 export const ActionButton = ({ operation, with: args = {}, ask, done, then, variant = "", label, children }) => {
@@ -65,12 +66,18 @@ export class ConfirmDialog extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { read = (typed) => typed, consents = [] } = this.props;
+    const { read = (typed) => typed, consents = [], replan } = this.props;
     this.setState({ isBusy: true, problem: "" });
     try {
       await runAction(this.props, { ...read(this.state.typed), ...this.state.given });
       this.close();
     } catch (failure) {
+      if (failure.code === "stale" && replan) {
+        this.close();
+        notify("Nothing was done, because the cluster has changed meanwhile. Review the new plan.", { tone: "bad" });
+        replan();
+        return;
+      }
       // A refusal names only what is missing, so a consent that was given must stay available.
       const offered = consents.filter(({ name }) => failure.consents?.includes(name) || this.state.given[name]);
       this.setState({ isBusy: false, problem: failure.message, offered, given: {} });

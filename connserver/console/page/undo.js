@@ -59,13 +59,14 @@ const keptOf = ({ stays, skipped, remaining, area }) => {
   return counts.filter(Boolean).join(" and ") || (remaining.length ? "some effects" : "");
 };
 
-const RunUndo = ({ plan, whose, then }) => {
+const RunUndo = ({ plan, whose, replan, then }) => {
   const actions = count(actionsOf(plan.undone), "action");
   const kept = keptOf(plan);
   const ask = {
     title: `Undo ${actions}${whose}?`,
     text: `${count(plan.objects.length, "object")} will change, as shown here.${kept && ` ${kept} will be kept.`} The undo can itself be undone.`,
     button: `Undo ${actions}`,
+    replan,
   };
   const done = ({ undo, remaining }) => {
     const left = keptOf({ ...plan, remaining });
@@ -112,7 +113,7 @@ const Kept = ({ plan, query }) => html`
       <${Abridged} rows=${plan.skipped}>${(changes) => html`<${Changes} caption="Changes that are kept" changes=${changes} />`}<//>
     <//>`}`;
 
-const Plan = ({ plan, query, whose, then }) => html`
+const Plan = ({ plan, query, whose, replan, then }) => html`
   <${Options} plan=${plan} query=${query} />
   ${plan.notes.map((note) => html`<p class="hint" key=${note}><${Message} text=${note} /></p>`)}
   ${plan.area && itemsOf(query.except).map((oid) => html`
@@ -132,7 +133,7 @@ const Plan = ({ plan, query, whose, then }) => html`
       <${Changes} caption="Changes by other users that are kept" changes=${[...plan.others].reverse()} />
     <//>`}
   <${Kept} plan=${plan} query=${query} />
-  ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} then=${then} /></p>`}
+  ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} replan=${replan} then=${then} /></p>`}
   ${plan.undone.length > 0 && html`
     <${Section} id="undone" title="Actions to undo">
       <${Abridged} rows=${plan.undone}>${(changes) => html`<${Changes} caption="Actions to undo, oldest first" changes=${changes}
@@ -186,8 +187,8 @@ export class Undo extends Component {
             ${user && html` <a href=${to(["players", user])}>Back to ${user}</a>`}</p>
           <${Kept} plan=${finished.plan} />`
         : (action || (since && (user || area))) && html`
-          <${Answer} key=${requestKey} operation="undo.plan" with=${request}>${(plan) => html`
-            <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${user}` : area ? " in this area" : ""}
+          <${Answer} key=${requestKey} operation="undo.plan" with=${request}>${(plan, replan) => html`
+            <${Plan} plan=${plan} replan=${replan} query=${query} whose=${user ? ` by ${user}` : area ? " in this area" : ""}
               then=${({ remaining }) => this.setState({ finished: { requestKey, plan: { ...plan, remaining } } })} />`}<//>`}`;
   }
 }

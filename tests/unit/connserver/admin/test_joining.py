@@ -38,6 +38,7 @@ from connserver.supervisor.node_settings import write_settings
 from connserver.transport import sockets
 from connserver.transport.requests import reply_to
 from connserver.transport.security import key_pair
+from tests.support.admin import stamped_routes
 from tests.support.source_tree import ROOT
 from tests.support.status import cluster_status, group_status, node_status
 
@@ -108,6 +109,8 @@ class Cluster:
 
     def send(self, command: str, arguments: dict[str, str], timeout_s: float) -> object:
         """Stands in for `Admin.send`."""
+        if command == "routes":
+            return stamped_routes()
         if command == "settings.propose":
             self.text = arguments["text"]
         if command.startswith("settings"):

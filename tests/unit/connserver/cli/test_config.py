@@ -18,6 +18,7 @@ from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.active_settings import InForce, NodeSettings, store_settings, stored_settings
 from connserver.config.shared import digest_of, shared_text
 from connserver.supervisor.node_settings import write_settings
+from tests.support.admin import stamped_routes
 from tests.support.status import cluster_status, node_status
 
 FILE = "# My game\n[limits]\nburst = 5\n"
@@ -25,6 +26,8 @@ FILE = "# My game\n[limits]\nburst = 5\n"
 
 class Machine:
     """`active` are the cluster's settings, in which another machine has enabled the history."""
+
+    settings_number = 1
 
     def __init__(self, folder: Path) -> None:
         self.file, self.state = folder / "cluster.toml", folder / "state"
@@ -40,6 +43,8 @@ class Machine:
         return json.dumps(self.active, sort_keys=True)
 
     def send(self, command: str, arguments: dict[str, str], timeout_s: float) -> object:
+        if command == "routes":
+            return stamped_routes(self.settings_number)
         if command == "settings.propose":
             self.active = json.loads(arguments["text"])
         if command == "settings.file":
@@ -101,6 +106,7 @@ def test_an_edit_keeps_a_change_that_was_made_while_the_editor_was_open(
 ) -> None:
     def editor(text: str) -> str:
         machine.active["storage"]["history_days"] = 40
+        machine.settings_number += 1
         return text.replace("burst = 5", "burst = 7")
 
     assert edit(machine, monkeypatch, editor).exit_code == 0 and machine.values == (7, 40)

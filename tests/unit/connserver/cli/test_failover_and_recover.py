@@ -253,7 +253,19 @@ class TestRecover:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")
         error = run("recover", "--all", "--archive", "--yes").exception
         assert isinstance(error, ClusterError) and "this node is isolated" in str(error)
-        assert {command for command, _ in lost.received} == {"status"}
+        assert {command for command, _ in lost.received} == {"routes", "status"}
+
+    def test_a_group_that_was_recovered_during_the_question_is_left_alone(
+        self, lost: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        def recover_elsewhere(question: str, yes: bool) -> None:
+            for row in lost.routes:
+                row.update(state="ready", era=2)
+
+        monkeypatch.setattr("connserver.cli.recover.confirm", recover_elsewhere)
+        run("recover", "--all")
+        assert lost.routes[0]["era"] == 2
+        assert "recover.begin" not in dict(lost.received)
 
     def test_as_json(self, lost: FakeCluster) -> None:
         (row,) = json.loads(run("recover", "1", "--yes", "--json").output)["groups"]

@@ -142,7 +142,8 @@ def test_a_command_that_was_confirmed_too_late_splits_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(commands, "confirm", lambda question, yes: (cluster.reserve(HALVES), cluster.split()))
-    assert "another command split a group concurrently" in str(split().exception) and cluster.splits == 1
+    assert json.loads(split("--json").output)["new"] == 1
+    assert cluster.splits == 1
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 4])

@@ -110,7 +110,7 @@ def test_a_concurrent_split_does_not_lead_to_more_groups_than_were_approved(clus
         cluster.layout = groups_after_split(cluster.layout, 0)
 
     monkeypatch.setattr(commands, "confirm", split_meanwhile)
-    assert "another command has split" in str(grow("2").exception)
+    assert "Nothing to split" in grow("2").output
     assert len(cluster.layout) == 2
 
 

@@ -24,6 +24,7 @@ from connserver.config.shared import changes, digest_of, nodes_in, removing_in, 
 from connserver.errors import ClusterError
 from connserver.storage.lock import StateLock
 from connserver.supervisor.node_settings import write_settings
+from tests.support.admin import stamped_routes
 from tests.support.status import cluster_status, group_status, node_status
 
 FILE = """
@@ -68,11 +69,14 @@ class World:
         self.applied: list[dict[str, Any]] = []
         self.read_files: list[str] = []
         self.after_apply: Callable[[], None] = lambda: None
+        self.settings_number = 1
 
     def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
         """Stands in for `Admin.send`, on every connection."""
         if command == "settings.file":
             self.read_files.append(arguments["text"])
+        if command == "routes":
+            return stamped_routes(self.settings_number)
         if command == "settings.propose":
             if self.refusal:
                 raise ClusterError(self.refusal)
@@ -107,6 +111,7 @@ class World:
     def enable_history_elsewhere(self) -> None:
         """Another machine applies a change, so that this one's file is outdated."""
         self.text = shared_text(replace(self.config, storage=replace(self.config.storage, history_days=30)))
+        self.settings_number = 2
 
     def add_elsewhere(self) -> None:
         """Another machine adds n4."""
@@ -347,3 +352,10 @@ def test_a_command_waits_for_a_node_that_does_not_know_the_placement_yet(
     world.replicas = []
     monkeypatch.setattr("time.sleep", lambda seconds: setattr(world, "replicas", ["n1", "n2", "n3"]))
     assert world.run("add", "n4", "10.77.0.14", "--yes", "--detach").exit_code == 0
+
+
+def test_settings_applied_during_the_question_are_kept(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "confirm", lambda question, yes: world.enable_history_elsewhere())
+    assert world.run("add", "n4", "10.77.0.14", "--detach").exit_code == 0
+    assert "n4" in nodes_in(world.text)
+    assert json.loads(world.text)["storage"]["history_days"] == 30

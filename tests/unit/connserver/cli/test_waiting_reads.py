@@ -55,7 +55,7 @@ def connection(monkeypatch: pytest.MonkeyPatch) -> Connection:
     connection = Connection()
     monkeypatch.setattr(find, "load", lambda context: connection.cluster.config)
     monkeypatch.setattr(client, "_Connection", lambda config, locations: connection)
-    monkeypatch.setattr(Admin, "groups", connection.cluster.groups)
+    monkeypatch.setattr(Admin, "read_stamp", connection.cluster.read_stamp)
     monkeypatch.setattr(client, "Admin", partial(Admin, clock=connection.clock))
     return connection
 

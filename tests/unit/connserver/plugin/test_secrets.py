@@ -15,6 +15,7 @@ from connserver.admin.plugins import plugin_secrets
 from connserver.cli import keygen
 from connserver.cli.plugin_secrets import set_command
 from connserver.cluster.admin_api.plugins import SetSecret
+from connserver.cluster.admin_api.stamp import Stamp
 from connserver.config import load_cluster
 from connserver.errors import ClusterError, Retryable
 from connserver.plugin.secret_cipher import decrypt, encrypt
@@ -26,7 +27,7 @@ from partition.process.incident_file import IncidentFile
 from partition.process.regrouping import regrouped
 from partition.serving.commands.operator_requests import operate
 from partition.testing import TestWorld
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, VirtualClock
 
 ONE_MACHINE = '[cluster]\nname = "x"\n[[nodes]]\nname = "n1"\n'
 
@@ -172,16 +173,15 @@ class Operator(FakeAdmin):
         self.cluster = self.world._cluster
         self.errors: dict[int, ClusterError] = {}
 
-    @property
-    def groups(self) -> list[Any]:
-        return self.cluster.groups
+    def read_stamp(self) -> Stamp:
+        return Stamp(firsts=self.cluster.groups[-1].router.groups.firsts, is_enforced=True)
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         group = arguments.pop("group")
         if group in self.errors:
             raise self.errors.pop(group)
-        self.groups[group].secrets.decrypt = lambda name, ciphertext: ciphertext.decode()
-        result = operate(self.groups[group], command, arguments, self.cluster.now)
+        self.cluster.groups[group].secrets.decrypt = lambda name, ciphertext: ciphertext.decode()
+        result = operate(self.cluster.groups[group], command, arguments, self.cluster.now)
         self.cluster.settle()
         return result
 
@@ -200,10 +200,21 @@ def test_every_group_has_the_secrets_after_a_failover_a_split_and_a_restart() ->
     operator.cluster.split(1)
     operator.world.restart(seconds=1)
     assert operator.problems() == {"A": ""}
-    assert [group.secrets.source()("A") for group in operator.groups] == ["value"] * 3
+    assert [group.secrets.source()("A") for group in operator.cluster.groups] == ["value"] * 3
     assert plugin_secrets.remove_secret(operator, "A").groups == 3
     operator.world.restart(seconds=1)
     assert operator.problems() == {}
+
+
+def test_a_secret_reaches_a_group_that_the_routes_do_not_list_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+    operator = Operator()
+    operator.clock = VirtualClock()
+    before = operator.read_stamp()
+    operator.cluster.split(1)
+    after = operator.read_stamp()
+    monkeypatch.setattr(operator, "read_stamp", lambda: before if operator.clock.monotonic() < 1 else after)
+    operator.set(name="A", ciphertext=b"value", updated=1.0)
+    assert [group.secrets.source()("A") for group in operator.cluster.groups] == ["value"] * 3
 
 
 def test_an_interrupted_change_is_reported() -> None:
@@ -220,7 +231,7 @@ def test_nothing_is_stored_that_this_worker_cannot_read() -> None:
     operator = Operator()
     arguments = {"name": "A", "ciphertext": b"value", "updated": 1.0}
     with pytest.raises(ValueError, match="the worker cannot decrypt"):
-        operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
+        operate(operator.cluster.groups[0], "worker.secret.set", arguments, 0.0)
     assert operator.problems() == {}
 
 
@@ -228,7 +239,7 @@ def test_nothing_is_stored_that_this_worker_cannot_read() -> None:
 def test_a_restore_into_any_number_of_groups_keeps_the_secrets(groups: int) -> None:
     operator = Operator()
     operator.set(name="A", ciphertext=b"value", updated=1.0)
-    stored = [image for group in operator.groups for image in group.store.images(StoredSecrets.KIND)]
+    stored = [image for group in operator.cluster.groups for image in group.store.images(StoredSecrets.KIND)]
     images = {
         image.oid: image
         for image in (*stored, *regrouped(stored, even_groups(2), even_groups(groups), 5, now=0))

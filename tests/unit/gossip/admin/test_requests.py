@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cluster.admin_api.base import Empty
+from connserver.cluster.admin_api.base import Empty, to_document
 from connserver.cluster.admin_api.server import Handlers
 from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted, ReportSettingsFile
@@ -348,3 +348,28 @@ def test_a_command_without_an_answer_names_the_gossip_process(story: Story) -> N
     (answer,) = story.machine.tick(5.0)
     assert isinstance(answer, AdminAnswer)
     assert "the gossip process of n2 did not answer" in answer.error and "log of g-n2" in answer.error
+
+
+@pytest.mark.parametrize(
+    ("planned", "reason"),
+    [
+        ({"cluster_id": "b"}, "restored"),
+        ({"era": 0}, "recovered"),
+        ({"firsts": [0]}, "split"),
+        ({"era": "x"}, "valid Stamp"),
+    ],
+)
+def test_a_stale_or_invalid_stamp_is_refused(story: Story, planned: dict[str, Any], reason: str) -> None:
+    assert reason in story.error("worker.undo", group=0, stamp=to_document(story.stamp) | planned)
+
+
+def test_new_settings_stop_a_split_but_no_plugin_change(story: Story) -> None:
+    stamp = to_document(story.stamp) | {"settings": 0}
+    assert "settings were changed" in story.error("worker.reserve", group=0, stamp=stamp)
+    story.routes[0] = entry(0, "unavailable")
+    story.forwarded("worker.plugin.set", group=1, stamp=stamp)
+
+
+def test_a_node_that_lags_passes_a_newer_stamp_on(story: Story) -> None:
+    stamp = to_document(story.stamp) | {"era": 2, "firsts": even_groups(GROUPS + 1).firsts}
+    assert story.forwarded("object.delete", oid="0:1", stamp=stamp).arguments["stamp"] == stamp

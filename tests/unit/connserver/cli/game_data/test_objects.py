@@ -10,7 +10,7 @@ from connserver.admin import objects as operations
 from connserver.cli import output
 from connserver.cli.game_data import objects
 from connserver.protocol.ids import format_oid, named_id
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, stamped_routes
 
 OID = "00fe800000000001"
 
@@ -24,6 +24,8 @@ class Cluster(FakeAdmin):
         self.is_deleted = False
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        if command == "routes":
+            return stamped_routes()
         if command == "object.get":
             return {"oid": self.oid, "kind": self.kind, "schema": 1, "name": "ann b", "fields": {"gold": 5}}
         if command == "object.list":
