@@ -167,8 +167,8 @@ def attach_command(
 ) -> None:
     """Attach a plugin to the running cluster.
 
-    PATH is the plugin's directory; NAME is short for plugins/NAME next to cluster.toml. Every node and group
-    first validates the plugin in a separate process. If any of them rejects it, nothing changes.
+    PATH is the plugin's directory; NAME is short for plugins/NAME next to cluster.toml. Every machine and
+    group first validates the plugin in a separate process. If any of them rejects it, nothing changes.
 
     \b
     Examples:

@@ -109,7 +109,7 @@ def test_a_declined_or_interrupted_change_leaves_only_the_earlier_canary_open(ga
 @simulated
 def test_a_corrected_canary_rolls_back_to_what_all_groups_had_run(game):
     game.reload("0", "1")
-    game.reload("2", "1")
+    game.reload("2", "1", allow_harm=True)
     game.reload("2")
     game.roll_back()
     assert game.versions == ["1", "1"]
@@ -120,7 +120,7 @@ def test_a_corrected_canary_rolls_back_to_what_all_groups_had_run(game):
 @simulated
 def test_the_group_of_a_corrected_canary_can_return_to_the_first_canary(game):
     game.reload("0", "1")
-    game.reload("2", "1")
+    game.reload("2", "1", allow_harm=True)
     game.roll_back("1")
     assert game.versions == ["1", "0"]
 

@@ -8,6 +8,7 @@ import msgpack
 import pytest
 
 from connserver.cluster.messages import Image
+from connserver.cluster.plugin_changes import WITHDRAWN, ChangeRecord
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups, even_groups, object_id
 from partition.features.rooms.downtime import TIME_LOCAL
@@ -74,12 +75,14 @@ def test_rooms_and_their_members_agree_afterwards(seed: int, monkeypatch: pytest
     assert len(seen) >= 8
 
 
-def plugins_of(*versions: str) -> list[Image]:
+def plugins_of(*versions: str, claim: ChangeRecord | None = None) -> list[Image]:
     """The stored plugins of groups, each with one version of `game`, read from a folder of its own."""
     images: list[Image] = []
     for group, version in enumerate(versions):
         kept, first = Kept(), even_groups(len(versions)).partitions(group)[0]
         plugin_set = PluginSet().attached("game", Version(version, f"digest {version}", f"/srv/{group}"), 100)
+        if claim is not None:
+            plugin_set = plugin_set.with_claim(claim)
         write_plugin_set(kept.objects, first, plugin_set, {f"digest {version}": version.encode()})
         images += kept.store.images()
     return images
@@ -115,6 +118,17 @@ def test_quarantined_callbacks_stay_quarantined_where_they_can_run(groups: int) 
         found.append([key for key in (5, 6, 7) if (one := known.get(0, 0, key)) and one.quarantined])
         assert known.get(0, 2, 1) is None, "the numbers of calls begin again"
     assert found == ([[5, 6], [5, 7]] if groups == 2 else [[5, 6], [5, 6, 7], [5, 7]])
+
+
+@pytest.mark.parametrize("groups", [1, 2])
+def test_the_update_before_which_a_game_is_restored_does_not_stay_open(groups: int) -> None:
+    claim = ChangeRecord(
+        plugin="game", number=1, action="reload", was="1", was_digest="a", now="2", digest="b", started=0
+    )
+    changed = regrouped(plugins_of("1", claim=claim), even_groups(1), even_groups(groups), 5, now=0)
+    store = Store()
+    store.load(image for image in changed if image.data)
+    assert [each.state for each in read_plugin_set(store, 0).changes] == [WITHDRAWN]
 
 
 def test_groups_with_different_plugins_keep_their_number() -> None:

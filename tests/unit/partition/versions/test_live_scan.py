@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -13,7 +14,7 @@ from connserver.cluster.admin_api.plugins import ALL_HARM, STILL_CHECKING
 from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.config import load_cluster
-from connserver.errors import ClusterError, DeliversAgain
+from connserver.errors import ClusterError, DeliversAgain, PluginLoadError
 from connserver.plugin.package import pack
 from connserver.testing import TestWorld
 from partition.process import polled_command
@@ -181,6 +182,24 @@ def test_a_rollback_cancels_a_scan(worker, monkeypatch):
     worker.ask_once(CHECK, NARROWED)
     assert "plugin reload has been in progress" in worker.ask_once(CHECK, "", "rollback").error
     assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
+
+
+def test_a_rollback_does_not_wait_for_a_migration_that_hangs(worker, monkeypatch):
+    monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
+    may_end = threading.Event()
+
+    def hang(run, batches):
+        next(iter(batches))
+        may_end.wait()
+        raise PluginLoadError("it has hung")
+
+    monkeypatch.setattr(DryRun, "scan", hang)
+    try:
+        worker.ask_once(CHECK, NARROWED)
+        worker.ask_once(CHECK, "", "rollback")
+        assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
+    finally:
+        may_end.set()
 
 
 def test_a_later_rollback_keeps_the_migrations_of_an_earlier_one(worker):
