@@ -23,8 +23,8 @@ class Impact(Struct, frozen=True):
     """A sentence, in which `{}` stands for the `count` and its `noun`.
 
     `deletes` and `harms` each need a consent of their own. With `is_partial`, the count is only a lower
-    bound. `affected` names players as "user NAME", and other objects by kind and ID. With `asks`, it would
-    be a harm in the newest edition, so an operator at a terminal is asked.
+    bound. `affected` names players as "user NAME", and other objects by kind and ID. With `asks`, it is
+    probably a mistake, so an operator at a terminal is asked, while a script goes ahead.
     """
 
     text: str

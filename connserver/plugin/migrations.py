@@ -34,6 +34,10 @@ class DeclaredMigration:
         """Whether it runs functions of the game."""
         return bool(self.converted)
 
+    def without_drops(self) -> DeclaredMigration:
+        """Return a step up that only renames and converts."""
+        return DeclaredMigration(_up(self.moved, (), self.converted), self.moved, (), self.converted)
+
     def __call__(self, fields: Fields) -> Fields:
         """Migrate the fields of one object."""
         return self.function(fields)
@@ -105,9 +109,7 @@ def _up(
         for path, name in renamed.items():
             for parent, old in _parents(fields, path):
                 _rename(parent, old, name)
-        for path in dropped:
-            for parent, old in _parents(fields, path):
-                parent.pop(old, None)
+        drop_paths(fields, dropped)
         _convert(fields, converted)
         return fields
 
@@ -125,6 +127,13 @@ def _down(renamed: Mapping[str, str], converted: Mapping[str, Convert]) -> Calla
         return fields
 
     return migrate
+
+
+def drop_paths(fields: Fields, paths: Iterable[str]) -> None:
+    """Delete the values at these paths."""
+    for path in paths:
+        for parent, name in _parents(fields, path):
+            parent.pop(name, None)
 
 
 def _convert(fields: Fields, converted: Mapping[str, Convert]) -> None:

@@ -53,7 +53,7 @@ class Update:
         self._groups = groups
         if remembered:
             old = old.with_history(Declarations.unpack(remembered))
-        self._scan = Scan(old, new, counts, is_rollback=is_rollback)
+        self._scan = Scan(old, new, counts, is_rollback=is_rollback, tries_way_back=True)
         outline = outline_of(new, chain.from_iterable(data.entities for data in stored))
         self._impacts = [
             impact
@@ -87,7 +87,10 @@ class Update:
             if self._is_rollback:
                 harms.append(ROLLBACK_ADVICE)
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        self.notes = [*(str(each) for each in result.impacts if not each.harms), *result.warnings]
+        self.notes = [
+            *(str(with_names(each, stores)) for each in result.impacts if not each.harms),
+            *result.warnings,
+        ]
         hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]
         return replace(result, warnings=[*hidden, *self._warnings])
 

@@ -13,7 +13,7 @@ in the current form, and applying it twice does no harm.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from enum import Enum, Flag
 from typing import Any, TypeVar
 
@@ -53,10 +53,14 @@ class FormerForms:
         """Whether one of those types declares a member that an undone migration drops or merges."""
         self.conversions: dict[tuple[str, str], Convert] = {}
         """The latest function that converts a member in place, by the names of its record and itself."""
+        self.converting_routes: dict[tuple[str, str], tuple[list[Step], Type]] = {}
+        """The routes that convert, with the types at their ends, by the record's name and the stored name."""
+        self.migrated: set[str] = set()
+        """The names of the resolved types to which any migration applies, including an inherited one."""
 
     def routes(self, record: Record) -> dict[str, list[Step]]:
         """Return, by stored name, the steps that take a value to a declared member or drop it."""
-        declared = {member.name for member in record.members}
+        declared = {member.name: member.type for member in record.members}
         forwards = [step for migration in _of_record(self.own, record) for step in _steps(migration)]
         steps = [*self._steps_back(record, forwards), *forwards]
         routes = {}
@@ -68,6 +72,9 @@ class FormerForms:
             if end and end not in declared:
                 continue  # the member was removed later, without a migration
             routes[start] = route
+            self.migrated.add(record.name)
+            if end and any(step.convert for step in route):
+                self.converting_routes[record.name, start] = route, declared[end]
             self.used.update(step.undone for step in route if step.undone)
             # Backwards, the latest migration comes first.
             latest = route[0] if route[0].undone else route[-1]
@@ -119,6 +126,8 @@ class FormerForms:
                 if key not in former:
                     former[key] = name
                     self.used.update(migrations)
+        if former:
+            self.migrated.add(cls.__name__)
         return former
 
     def _members_back(
@@ -141,7 +150,7 @@ class FormerForms:
                     yield key, name
 
 
-def _route_from(name: str, steps: list[Step], declared: set[str]) -> list[Step]:
+def _route_from(name: str, steps: list[Step], declared: Container[str]) -> list[Step]:
     """Follow a stored name through the steps. A value never moves away from a declared name."""
     route = []
     for step in steps:

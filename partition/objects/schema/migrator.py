@@ -90,7 +90,13 @@ class Migrator:
         if remainder is None:
             return self._apply(to, step, fields, self._transients)
         before = self._as_stored(fields)
-        after = self._as_stored(self._apply(to, step, fields, self._transients))
+        try:
+            after = self._as_stored(self._apply(to, step, fields, self._transients))
+        except PluginLoadError:
+            whole = remainder.in_place_of_failure(before, kind.identities[to])
+            if whole is None or self._transients:
+                raise
+            return whole
         down = partial(self._try, to - 1, kind.down.get(to - 1))
         return remainder.applied(before, after, kind.identities[to], down)
 

@@ -61,6 +61,19 @@ class Remainder(Struct, frozen=True, array_like=True):
                 return after
         return restored
 
+    def in_place_of_failure(self, before: Fields, migration: Identity) -> Fields | None:
+        """Return the fields from before the rollback, if a migration rejects what its way back has made.
+
+        The same migration has then failed on the same inputs in `remainder_of`, which kept all fields.
+        """
+        if (
+            self.inputs is None
+            or not migration.is_same_as(self.migration)
+            or not self._is_unchanged(before, {})
+        ):
+            return None
+        return {name: value for name, value in before.items() if name not in self.inputs} | self.fields
+
     def _is_unchanged(self, before: Fields, after: Fields) -> bool:
         if self.inputs is None:
             return _checksum(after, self.fields) == self.checksum

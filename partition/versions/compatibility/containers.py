@@ -15,7 +15,12 @@ from msgspec.structs import replace
 from connserver.protocol.plain_values import plain_set
 from partition.versions.compatibility.declarations import GAME_CODE
 from partition.versions.compatibility.differences import SILENT, Difference, Effect, Place
-from partition.versions.compatibility.scalars import compare_limits, compare_members, is_wider
+from partition.versions.compatibility.scalars import (
+    compare_limits,
+    compare_members,
+    is_plain_scalar,
+    is_wider,
+)
 from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted, values_at
 
 _SEQUENCES: Final = {"list", "set", "tuple"}
@@ -51,7 +56,7 @@ class ShapeComparer:
             if old.labels and new.labels and set(old.labels).isdisjoint(new.labels):
                 yield replace(_retyped(old, new, place), effect=Effect.MISREADS, affects=bool)
         elif not is_wider(old, new):
-            yield from self._rejected(old, new, place)
+            yield replace(_retyped(old, new, place), may_rewrite=_may_rewrite(old, new))
             yield from self._reshaped(old, new, place)
 
     def _reshaped(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
@@ -80,7 +85,8 @@ class ShapeComparer:
                 old_path = (*old_path, Option(old, option))
             candidates = [each for each in new.options if each.classes & option.classes]
             if not candidates:
-                yield from self._rejected(old, new, replace(place, old=old_path))
+                retyped = _retyped(old, new, replace(place, old=old_path))
+                yield replace(retyped, may_rewrite=_may_rewrite(option, new))
                 continue
             successor = max(candidates, key=partial(_likeness, option))
             for position, candidate in enumerate(candidates):
@@ -102,28 +108,13 @@ class ShapeComparer:
                     yield from (each for each in differences if each.effect in SILENT)
                 yield from _mistaken_class(option, candidate, here)
 
-    def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
-        """Report a type that old values do not fit, and the values that a field would coerce instead."""
-        retyped = _retyped(old, new, place)
-        yield retyped
-        if not self._is_kind:
-            return
-        # A field's reader is lenient: it takes a string or a map for a list, and any integer for a reference.
-        coerced: set[type] = set()
-        if list in new.classes:
-            coerced |= {dict, str, bytes}
-        if old.form != "any" and any(option.form in ("reference", "id") for option in new.options):
-            coerced |= {int, bool}
-        coerced -= new.classes
-        if coerced:
-            yield replace(retyped, effect=Effect.MISREADS, affects=lambda value: type(value) in coerced)
-
     def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         retyped = _retyped(old, new, place)
         if _may_merge_items(old, new):
             change = f"{place} loses duplicates as a {new}"
             affects = partial(_has_duplicates, new.items[0])
-            yield replace(retyped, effect=Effect.MISREADS, change=change, affects=affects)
+            remedy = f"keep it a {old}. To delete the duplicates instead, {retyped.remedy}"
+            yield Difference(Effect.MISREADS, place, change, remedy, affects)
         had_this_length = old.form == "tuple" and len(old.items) == len(new.items)
         if new.form == "tuple" and not had_this_length:
             yield replace(retyped, change=f"{place} now needs {len(new.items)} items")
@@ -206,7 +197,8 @@ class ShapeComparer:
             parent, _, name = path.rpartition(".")
             if parent == dotted(place.old) and name not in new.slots:
                 change = f"{new}.{name} was removed earlier, and a new field may be its new name"
-                remedy = place.migration(f'dropped=["{name}"]')
+                remedy = place.migration(f'renamed={{"{name}": "NEW NAME"}}')
+                remedy += f'. To delete its values instead, write dropped=["{name}"]'
                 yield Difference(Effect.REJECTS, place, change, remedy, _holds(name))
 
     def _former(self, place: Place) -> Shape | None:
@@ -237,13 +229,14 @@ class ShapeComparer:
             is_converted=place.is_converted or has_new_conversion,
         )
         has_retyped_conversion = bool(new.conversions) and old.shape != new.shape
+        converted = old if has_new_conversion and key == old.name else None
         if has_new_conversion and key == new.name and _overlap(old.shape, new.shape):
             # From gold to cents under one name: nothing tells an old 5 from a new 5.
             change = f"{place} is not converted where an old value has the new type too"
             remedy = "rename it in the same call of plugin.migrate"
-            yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles)
+            yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles, converted=converted)
         elif has_new_migration or has_retyped_conversion or GAME_CODE in new.conversions:
-            yield Difference(Effect.MIGRATES, inner, f"{place} is migrated")
+            yield Difference(Effect.MIGRATES, inner, f"{place} is migrated", converted=converted)
         yield from self._inside(old, new, inner, has_new_conversion=has_new_conversion)
 
     def _inside(
@@ -256,6 +249,7 @@ class ShapeComparer:
             is_in_place = place.old[-1] == new.name
             if is_in_place:
                 yield from (each for each in differences if each.effect is Effect.MISREADS)
+                yield from _dropped_unconverted(differences, new.shape, place)
             return
         yield from differences
         if new.conversions and differences:
@@ -266,6 +260,8 @@ class ShapeComparer:
                 place=place,
                 affects=lambda value: old.shape.resembles(value) and not new.shape.resembles(value),
                 removed=None,
+                converted=None,
+                may_rewrite=False,
             )
 
     def _removed(
@@ -284,22 +280,16 @@ class ShapeComparer:
         if not self._is_kind:  # an object keeps an undeclared value, but an argument is gone for good
             receivers = receivers or list(added)
         change = f"{place} is removed"
-        remedy = place.migration(f'dropped=["{name}"]')
         new_name = next(iter(added)) if is_alone and len(added) == 1 else ""
         if added:
             change += f" while {', '.join(added)} {'is' if len(added) == 1 else 'are'} new"
-            options = f'renamed={{"{name}": "{new_name or "NEW NAME"}"}}'
-            if new_name and added[new_name].shape.classes.isdisjoint(slot.shape.classes):
-                options += f', converted={{"{new_name}": (FUNCTION, FUNCTION_BACK)}}'
-            remedy = place.migration(options)
-            remedy += f', or dropped=["{name}"] if they are unrelated'
         # A stored value that equals the default is no loss if each possible new name has that default too.
         keeps_default = all(added[each].default == slot.default for each in receivers or added)
         yield Difference(
             Effect.LOSES if receivers else Effect.HIDES,
             place,
             change,
-            remedy,
+            self._advise_on_removal(slot, added, new_name, place),
             _holds(name, slot.default if keeps_default else ""),
             slot.shape,
             added=tuple(added),
@@ -311,6 +301,23 @@ class ShapeComparer:
         for receiver in receivers:  # a kind's migration may move the value to any of them
             moved = replace(_into(place, name), new=(*place.new, receiver), member=receiver)
             yield from self.compare(slot.shape, added[receiver].shape, moved)
+
+    def _advise_on_removal(self, slot: Slot, added: Mapping[str, Slot], new_name: str, place: Place) -> str:
+        """Only the author knows whether a member has moved, has a new name, or is no longer wanted."""
+        has_new_step = self._is_kind and place.is_converted
+        advice = ["keep it declared"]
+        if has_new_step:
+            advice.append(f'If a migration function moves it, let that take it with pop("{slot.name}")')
+        if added:
+            options = f'renamed={{"{slot.name}": "{new_name or "NEW NAME"}"}}'
+            if new_name and added[new_name].shape.classes.isdisjoint(slot.shape.classes):
+                options += f', converted={{"{new_name}": (FUNCTION, FUNCTION_BACK)}}'
+            advice.append(f"If you renamed it, {place.migration(options)}")
+            if has_new_step and not place.schema:
+                advice[-1] += ", and use the new name in the kind's migrations"
+        drop = f'dropped=["{slot.name}"]'
+        how = f"write {drop}" if added else place.migration(drop)
+        return ". ".join([*advice, f"To delete its values instead, {how}"])
 
 
 def _into(place: Place, step: str | int | Keys) -> Place:
@@ -329,6 +336,17 @@ def _overlap(first: Shape, second: Shape) -> bool:
 
 def _item_at(sequence: Shape, position: int) -> Shape:
     return sequence.items[position] if sequence.form == "tuple" else sequence.items[0]
+
+
+def _may_rewrite(old: Shape, new: Shape) -> bool:
+    """Whether the reader of a new type builds its values, and does not merely check them."""
+    if old.form == "null":
+        return False
+    built = [each for each in new.options if each.form != "choice" and not is_plain_scalar(each)]
+    built = [each for each in built if each.name != "Decimal"]  # a wider number, although stored as a string
+    if old.form == "any":  # it holds an ID as an integer
+        return any(each.form not in ("reference", "id") for each in built)
+    return bool(built)
 
 
 def _may_merge_items(old: Shape, new: Shape) -> bool:
@@ -378,10 +396,13 @@ def _are_distinct(old: Shape, new: Shape, *, is_first: bool = False) -> bool:
 
 def _retyped(old: Shape, new: Shape, place: Place) -> Difference:
     is_simple = {str(old), str(new)} <= {"str", "int", "float"} and place.new[-1:] == (place.member,)
-    functions = f"{new}, {old}" if is_simple else "FUNCTION, FUNCTION_BACK"
+    cuts_fractions = str(old) == "float" and str(new) == "int"
+    functions = f"{new}, {old}" if is_simple and not cuts_fractions else "FUNCTION, FUNCTION_BACK"
     remedy = place.migration(f'converted={{"{place.member}": ({functions})}}')
     if dotted(place.new).endswith(EACH):
         remedy += f"; the functions get all of {place.member}, not one item"
+    if cuts_fractions:
+        remedy += "; `int` as the function would delete the fractions"
     return Difference(
         Effect.REJECTS,
         place,
@@ -395,6 +416,22 @@ def _mistaken_class(old: Shape, new: Shape, place: Place) -> Iterator[Difference
     if old.name and new.name and old.name != new.name:
         remedy = f"keep {old} before {new}, and give each a `Literal` field of its own"
         yield Difference(Effect.MISREADS, place, f"{old} in {place} is read as {new}", remedy)
+
+
+def _dropped_unconverted(inside: list[Difference], new: Shape, place: Place) -> Iterator[Difference]:
+    """A drop can give a value the new type, so that a conversion in place never gets to use the member."""
+    if any(each.effect is Effect.LIMITS for each in inside):
+        return  # the conversion is for the values that violate them
+    drops = [each for each in inside if each.effect is Effect.DROPS]
+
+    def affects(value: Any) -> bool:
+        holds = (any(map(each.affects, values_at(value, each.place.old[len(place.old) :]))) for each in drops)
+        return any(holds) and new.resembles(value)
+
+    if drops:
+        change = f"{drops[0].change}, and is deleted before the conversion of {place} can use it"
+        remedy = f"rename {place.member} in the call of plugin.migrate that converts it"
+        yield Difference(Effect.MISREADS, replace(place, is_converted=False), change, remedy, affects)
 
 
 def _without_way_back(old: Slot, new: Slot, place: Place) -> Iterator[Difference]:

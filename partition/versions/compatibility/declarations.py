@@ -5,6 +5,7 @@ from __future__ import annotations
 import typing
 import zlib
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from enum import Enum
 from types import UnionType
 from typing import Any, Final
@@ -32,6 +33,7 @@ from connserver.protocol.annotations import (
     Type,
     Unknown,
     has_classes,
+    options_of,
     read_annotation,
 )
 from connserver.protocol.introspection import is_built_in
@@ -59,6 +61,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `schema`, `transients`, `sensitive`: those of a kind. `steps` describes its declared migrations.
     * `identities`, `readable_schemas` and the packed `defaults`: see `Kind`. They are empty if unknown.
     * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
+    * `factories`: by "CLASS.MEMBER", the `repr` of the plain collection that a `default_factory` makes.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
@@ -82,6 +85,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     defaults: bytes = b""
     retired_defaults: dict[str, str] = {}
     supplied: tuple[str, ...] = ()
+    factories: dict[str, str] = {}
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -221,6 +225,7 @@ class _Describer:
         self._use = use
         self._forms = table.former_forms.get(plugin) or FormerForms()
         self._translators = Translators(self._forms, from_client=use == "sent")
+        self._factories: dict[str, str] = {}
 
     def kind(self, kind: Kind) -> Declared:
         steps = {to: step for to, step in kind.up.items() if isinstance(step, DeclaredMigration)}
@@ -241,6 +246,7 @@ class _Describer:
             identities=dict(kind.identities),
             readable_schemas=tuple(kind.readable_schemas()),
             defaults=msgpack.packb(kind.defaults()),
+            factories=self._factories,
         )
 
     def visible_fields(self, kind: Kind) -> Declared:
@@ -346,6 +352,8 @@ class _Describer:
 
     def _record(self, record: Record) -> Shape:
         slots = {member.name: self._slot(member) for member in record.members}
+        if self._use == "field":
+            self._note_factories(record)
         if self._use != "received":
             for name in self._forms.restored(record):
                 slots[name] = replace(slots[name], is_required=False)
@@ -354,6 +362,14 @@ class _Describer:
                 for stored, route in self._translators.routes(record).items()
             }
         return Shape("record", record.name, slots=slots)
+
+    def _note_factories(self, record: Record) -> None:
+        for member in record.members:
+            if member.factory and any(isinstance(each, ListOf | MapOf) for each in options_of(member.type)):
+                with suppress(Exception):  # it is the game's code, and may work only in a handler
+                    made = to_plain(member.factory())
+                    if made == to_plain(member.factory()):
+                        self._factories[f"{record.name}.{member.name}"] = repr(made)
 
     def _routed(self, slot: Slot, route: list[Step]) -> Slot:
         functions = [step.convert for step in route if step.convert]

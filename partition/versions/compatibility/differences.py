@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from partition.versions.compatibility.shapes import Path, Shape, values_at
+from partition.versions.compatibility.shapes import Path, Shape, Slot, values_at
 
 
 class Effect(Enum):
@@ -81,6 +81,9 @@ class Difference(Struct, frozen=True):
     * `removed`: the member's shape.
     * `added`: the new members of that record. The `receivers` among them can hold its plain values.
     * `new_name`: the likely new name, if exactly one member is removed and one is new.
+
+    For `round_trips`, a member with a new conversion has its old slot in `converted`, and a new type
+    `may_rewrite` the values that it accepts.
     """
 
     effect: Effect
@@ -92,6 +95,8 @@ class Difference(Struct, frozen=True):
     added: tuple[str, ...] = ()
     receivers: tuple[str, ...] = ()
     new_name: str = ""
+    converted: Slot | None = None
+    may_rewrite: bool = False
 
     def is_in(self, before: Any, after: Any) -> bool:
         """Whether it affects an object or a call, given its values before and after the migrations.

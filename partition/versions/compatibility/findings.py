@@ -39,13 +39,21 @@ class Findings:
             self._examples.setdefault(key, detail)
             self._affected[key][format_oid(oid)] = None
 
+    def add_trip(self, texts: Iterable[str], noun: str, oid: int) -> None:
+        """Count the problems of a round trip, which only a sample of the values makes."""
+        for text in texts:
+            key = Impact(text, noun, 0, is_partial=True, asks=True)
+            self._counts[key] += 1
+            if oid and not self._affected[key]:
+                self._affected[key][format_oid(oid)] = None
+
     def impacts(self, sampled: Container[str]) -> list[Impact]:
         """Return what has been counted. The counts of the `sampled` nouns are lower bounds."""
         return [
             replace(
                 key,
                 count=count,
-                is_partial=key.noun in sampled,
+                is_partial=key.is_partial or key.noun in sampled,
                 example=self._examples.get(key, ""),
                 affected=tuple(self._affected[key]),
             )
@@ -98,6 +106,20 @@ def unmigrated_sentence(what: str, redefined: Sequence[str]) -> str:
 def sentence(difference: Difference, consequence: str) -> str:
     """Describe a harm. `consequence` has a `{}` for its count."""
     return f"{difference.change}, {consequence}. To prevent that, {difference.remedy}."
+
+
+def deletion_sentences(differences: Iterable[Difference], before: Any) -> set[str]:
+    """Describe what the drops of types and arguments delete from an object or a call."""
+    return {
+        f"{each.change}, which deletes it from {{}}."
+        for each in differences
+        if each.effect is Effect.DROPS and any(map(each.affects, values_at(before, each.place.old)))
+    }
+
+
+def rewriting_sentence(difference: Difference) -> str:
+    """Describe values that the new type accepts, but would write otherwise."""
+    return sentence(difference, "so the value in {} is not in the form that the new type writes")
 
 
 def cause_of_failure(differences: Iterable[Difference], before: Any, after: Any) -> Difference | None:

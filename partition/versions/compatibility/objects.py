@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgpack
@@ -20,19 +21,29 @@ from connserver.world import Entity
 from connserver.world.floors import SPAWN_ELEVATION
 from partition.objects.schema.conversion import TransientValues, migrate_transients
 from partition.objects.schema.former_forms import FormerForms
-from partition.objects.schema.kinds import Kind
+from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.versions.compatibility.declarations import Declared
-from partition.versions.compatibility.differences import HARMFUL, Difference, Effect
+from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
+from partition.versions.compatibility.early_drops import EarlyDrops
 from partition.versions.compatibility.findings import (
     Findings,
     cause_of_failure,
+    deletion_sentences,
+    rewriting_sentence,
     sentence,
     silent_changes,
     unmigrated_sentence,
 )
+from partition.versions.compatibility.grown_defaults import gains
 from partition.versions.compatibility.resets import LiveValues, resets_of_image, resets_of_values
-from partition.versions.compatibility.shapes import dotted, values_at
+from partition.versions.compatibility.round_trips import (
+    TripBudget,
+    conversion_trips,
+    rewritten,
+    trip_of_object,
+)
+from partition.versions.compatibility.shapes import Option, dotted, values_at
 from partition.versions.compatibility.write_times import Conflict, FormerDefaults, conflicts, differing_fields
 
 MAX_COUNTED_OBJECTS: Final = 1_000
@@ -49,12 +60,19 @@ class Standards(Struct, frozen=True):
     rules: tuple[Rule, ...]
     is_rollback: bool
     redefined: list[str]
+    trips: TripBudget
+
+
+def _is_one_of_several(place: Place) -> bool:
+    """Whether the place is in a union that has several options besides None."""
+    unions = [step.union for step in place.old if isinstance(step, Option)]
+    return any(sum(option.form != "null" for option in union.options) > 1 for union in unions)
 
 
 class KindScan:
     """Tests one kind's objects, of which `counts` has the number by schema, and adds harm to `findings`.
 
-    `reads_all`, `reads_transients` and `outdated_schemas` say which objects the caller must pass to `test`.
+    `reads_all`, `reads_transients`, `outdated_schemas` and `gains` say which objects `test` must get.
     An object is *dormant* if nothing has written it since an earlier change, so that it is still stored in
     a former form.
     """
@@ -66,7 +84,7 @@ class KindScan:
         new: Declared,
         differences: list[Difference],
         counts: Mapping[int, int],
-        forms: FormerForms | None,
+        forms: FormerForms,
         findings: Findings,
         standards: Standards,
     ) -> None:
@@ -100,6 +118,10 @@ class KindScan:
         )
         self._sensitive = {*old.sensitive, *new.sensitive}
         self._drops = [each for each in differences if each.effect is Effect.DROPS]
+        self._retyped = [each for each in differences if each.may_rewrite]
+        self._early_drops = EarlyDrops(kind, old, forms)
+        self._conversions = conversion_trips(differences, forms)
+        self.gains = [] if standards.is_rollback else gains(kind, old, new)
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
         self.resets: dict[tuple[str, bool], ResetField] = {}
@@ -127,9 +149,10 @@ class KindScan:
             return True
         if not self._stored.isdisjoint(self._kind.transients):
             return True
-        misread = {each.place for each in self._compared if each.effect is Effect.MISREADS}
-        retyped = {each.place for each in self._compared if each.effect is Effect.REJECTS}
-        return any(not (place.is_converted and place in retyped) for place in misread)
+        if any(each.effect is Effect.MISREADS for each in self._compared):
+            return True
+        # A sample shows whether a step down converts a type, but may lack the rare option of a union.
+        return any(not each.place.is_converted or _is_one_of_several(each.place) for each in self._retyped)
 
     def _endangers_transients(self) -> bool:
         transients = set(self._old.transients)
@@ -160,6 +183,8 @@ class KindScan:
         if schema not in self._readable_schemas:
             return False
         steps = self._kind.migrations(schema)
+        if steps and self._early_drops.are_possible:
+            return True
         return any(
             self._has_edited_steps or not isinstance(step, DeclaredMigration) or step.converts
             for _, step in steps
@@ -170,6 +195,10 @@ class KindScan:
         kind = self._kind
         if image.kind == kind.name and image.schema not in self._readable_schemas:
             return  # `Scan` and the switch refuse it, unless the running version cannot read it either
+        if self.gains:
+            self._report_gains(image)
+            if not self.reads_all and image.schema not in self.outdated_schemas:
+                return  # nothing else puts it at risk
         if self._report_conflict(image):
             return
         before = after = None
@@ -191,9 +220,21 @@ class KindScan:
             migrated = migrate_transients(kind, live.image, TransientValues(values, live.schema))
             after |= kind.translate(migrated)
         is_changed = self._report_changes(image, before, after)
-        self._report_drops(image, before)
-        if is_changed:
+        if self._drops:
+            for text in deletion_sentences(self._drops, before):
+                self._findings.add(text, self.noun, image.oid, harms=False)
+        losses = self._early_drops.problems(image, live)
+        for text in losses:
+            self._findings.add(text, self.noun, image.oid)
+        if is_changed or losses:
             return
+        has_way_back = self._conversions or kind.schema > self._old.schema
+        if (
+            has_way_back
+            and image.kind == kind.name
+            and self._standards.trips.admits((kind.name, image.schema))
+        ):
+            self._make_round_trip(current or image, live)
         if live is not None and self._standards.redefined:
             self._report_transients(live)
         if current is not None:
@@ -206,16 +247,40 @@ class KindScan:
         for removal in self._forbidden_removals:
             if any(map(removal.affects, values_at(after, removal.place.new))):
                 changes.append(removal)
+        for retyped in self._retyped:
+            values = rewritten(retyped, before, after, self._written)
+            if any(map(retyped.affects, values)):  # it does not even resemble the new type
+                changes.append(retyped)
+            elif values:
+                self._findings.add(rewriting_sentence(retyped), self.noun, image.oid, harms=False, asks=True)
         # By sentence, so that the object counts once for each.
         places = {sentence(each, "which changes {}"): each.place for each in changes}
         for text, place in places.items():
             self._findings.add(text, self.noun, image.oid, f", in {dotted(place.old) or place.member}")
         return bool(changes)
 
-    def _report_drops(self, image: Image, before: Any) -> None:
-        drops = [each for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))]
-        for change in {each.change for each in drops}:
-            self._findings.add(f"{change}, which deletes it from {{}}.", self.noun, image.oid, harms=False)
+    def _written(self, name: str, value: Any) -> Any:
+        field = self._kind.fields[name]
+        try:
+            return field.decoded(field.from_stored(value))
+        except MISFIT_ERRORS:
+            return field.decoded(field.adapted(value)[0])
+
+    def _report_gains(self, image: Image) -> None:
+        with suppress(PluginLoadError, DamagedObject):
+            fields = self._kind.read(image)
+            for text in {each.describe(self._kind) for each in self.gains if each.is_missing(fields)}:
+                self._findings.add(text, self.noun, image.oid, harms=False, asks=True)
+
+    def _make_round_trip(self, image: Image, live: LiveValues | None) -> None:
+        """`image` is what the running version would write."""
+        before = self._before(image)
+        problems = set(trip_of_object(self._kind, self._old, self._forms, image, before))
+        if live is not None:
+            before |= msgpack.unpackb(live.values)
+        for conversion in self._conversions:
+            problems |= conversion.problems(before)
+        self._findings.add_trip(problems, self.noun, image.oid)
 
     def _report_conflict(self, image: Image) -> bool:
         """Report a migration that is not the one which the object has had. Return whether that is a harm."""
@@ -353,12 +418,16 @@ class KindScan:
         else:
             steps = [kind.down.get(to) for to in reversed(range(kind.schema, old.schema))]
         yield from self._misdirected(steps[-1])
+        deleted: set[str] = set()
         for step in steps:
             if isinstance(step, DeclaredMigration):
                 dropped = (dropped - step.moved.keys()) | set(step.dropped)
                 reset -= {*step.moved, *step.dropped}
+                deleted.update(step.dropped)
         for path in sorted(dropped):
             text = f"Migrating the kind {kind.name} to schema {kind.schema} removes {path} from up to {{}}."
+            if path in deleted:
+                text += " That deletes its values."
             if path in reset:
                 text += " It is still declared, and starts over at its default; return it to keep it."
             yield Impact(text, "object", self._objects, deletes=path in reset)

@@ -22,6 +22,7 @@ from partition.kernel.handlers.arguments import RESULT
 from partition.kernel.handlers.methods import DurableFunction, Method, is_client_call
 from partition.kernel.waiting.loans import StoredLoan
 from partition.kernel.waiting.work import Waiter
+from partition.objects.schema.former_forms import FormerForms
 from partition.objects.schema.kinds import STORED_ANSWER, TIMER
 from partition.objects.stored_form import readable
 from partition.versions.compatibility.declarations import Declarations, stored_handlers
@@ -29,10 +30,13 @@ from partition.versions.compatibility.differences import HARMFUL, SILENT, Differ
 from partition.versions.compatibility.findings import (
     Findings,
     cause_of_failure,
+    deletion_sentences,
+    rewriting_sentence,
     sentence,
     silent_changes,
     unmigrated_sentence,
 )
+from partition.versions.compatibility.round_trips import TripBudget, conversion_trips, rewritten
 from partition.versions.compatibility.shapes import ANY
 
 NOUNS: Final = {
@@ -111,6 +115,7 @@ class WorkScan:
         new: Declarations,
         differences: Mapping[str, list[Difference]],
         findings: Findings,
+        trips: TripBudget,
     ) -> None:
         self._table = table
         self._old = old.handlers
@@ -120,6 +125,11 @@ class WorkScan:
         running = {name for name, each in old.handlers.items() if each.is_running}
         self._removed = running - new.handlers.keys()
         self._differences = {name: each for name, each in differences.items() if each}
+        self._trips = trips
+        self._conversions = {
+            name: conversion_trips(each, table.former_forms.get(new.handlers[name].plugin) or FormerForms())
+            for name, each in self._differences.items()
+        }
         self._of_results: dict[str, list[Difference]] = {}
         """By handler, the differences in the type of the `result` that it gets as a `then`."""
         for name, of_handler in differences.items():
@@ -155,11 +165,36 @@ class WorkScan:
         for name in _handlers_of(kind, record):
             oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
             if name in self._differences and arguments is not None and not is_client_call(name):
-                for text in self._problems_of_arguments(name, arguments, current):
+                problems = self._problems_of_arguments(name, arguments, current)
+                for text in problems:
                     self._findings.add(text, noun, oid)
+                if not problems:
+                    self._report_readable(name, current.get(name, arguments), noun, oid)
             elif self._is_missing(name):
                 harms = arguments is not None and self._is_stranded(name)
                 self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
+
+    def _report_readable(self, name: str, arguments: dict[str, Any], noun: str, oid: int) -> None:
+        """Report what happens to the arguments of work that can run."""
+        for text in deletion_sentences(self._differences[name], arguments):
+            self._findings.add(text, noun, oid, harms=False)
+        if not self._trips.admits(name):
+            return
+        problems = {text for each in self._conversions[name] for text in each.problems(arguments)}
+        self._findings.add_trip(problems.union(self._rewritings(name, arguments)), noun, oid)
+
+    def _rewritings(self, name: str, arguments: dict[str, Any]) -> Iterator[str]:
+        signature = self._handlers[name].signature
+        parameters = {each.name: each for each in signature.parameters}
+
+        def write(key: str, value: Any) -> Any:
+            return parameters[key].decoded(parameters[key].convert_stored(value))
+
+        for each in self._differences[name]:
+            if each.may_rewrite and each.place.new[0] in parameters:
+                with suppress(ClientError):
+                    if rewritten(each, arguments, signature.translated(arguments), write):
+                        yield rewriting_sentence(each)
 
     def _problems_of_arguments(
         self, name: str, stored: dict[str, Any], current: Mapping[str, Any]
@@ -210,9 +245,9 @@ class WorkScan:
                 yield sentence(cause, f"so {name} cannot run {{}}")
             else:
                 yield (
-                    f"{name} cannot read the values of {{}}. To prevent that, declare what is renamed or "
-                    "dropped with plugin.migrate, let each conversion accept all old values, and give a "
-                    "default to what holds a dropped enum member."
+                    f"{name} cannot read the values of {{}}. To prevent that, declare what is renamed with "
+                    "plugin.migrate, and let each conversion accept all old values. To delete a value "
+                    "instead, declare it as dropped, and give a default to what holds a dropped enum member."
                 )
             return
         for each in silent_changes(differences, values, after, self._table.former_forms.get(handler.plugin)):

@@ -73,8 +73,8 @@ def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
 def _too_large(kind: Kind, name: str, reason: str) -> ResetField:
     text = (
         f"kind {kind.name}: the current values of {name} are too large to be stored ({reason}), so a reload "
-        "resets the field to its default. To keep them, leave the field transient, or first remove entries "
-        "or spread them over several objects"
+        "resets the field to its default. To keep them, leave the field transient, or first spread them "
+        "over several objects"
     )
     return ResetField(kind.name, name, text)
 

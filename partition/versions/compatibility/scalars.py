@@ -21,8 +21,12 @@ def is_wider(old: Shape, new: Shape) -> bool:
         return True
     if new.form in ("choice", "flags"):
         return old.form in ("choice", new.form)
-    is_plain = new.form in ("text", "integer", "number", "boolean", "bytes", "null") and not new.name
-    return is_plain and old.classes <= new.classes
+    return is_plain_scalar(new) and old.classes <= new.classes
+
+
+def is_plain_scalar(shape: Shape) -> bool:
+    """Whether it is a scalar that handlers see as it is stored."""
+    return shape.form in ("text", "integer", "number", "boolean", "bytes", "null") and not shape.name
 
 
 def compare_limits(old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
@@ -113,7 +117,7 @@ def _is_one_of(shape: Shape, values: Collection[str]) -> Callable[[Any], bool]:
 def _describe_move(new: Shape, moved: dict[str, str]) -> tuple[str, str]:
     value, name = next(iter(moved.items()))
     change = f"is read as {new.members[value]}" if value in new.members else "has another value"
-    kept = _listed(f"{name} = {value}" for value, name in moved.items())
+    kept = listed(f"{name} = {value}" for value, name in moved.items())
     return (
         f"{new}.{name} {change}",
         f"give the members their stored values, and new ones other values: {kept}",
@@ -140,10 +144,12 @@ def _describe_removal(old: Shape, new: Shape, place: Place, value: str) -> tuple
     successor = old.former.get(value) or guess
     return (
         f"{new} no longer has {name or value}",
-        f'add plugin.migrate({new}, renamed={{{key}: "{successor}"}}), or dropped=[{key}] to delete it',
+        f'keep it declared. To replace it, add plugin.migrate({new}, renamed={{{key}: "{successor}"}}), or '
+        f"dropped=[{key}] to delete it",
     )
 
 
-def _listed(texts: Iterable[str]) -> str:
-    listed = list(texts)
-    return ", ".join(listed[:MAX_NAMED_MEMBERS]) + (", and so on" if len(listed) > MAX_NAMED_MEMBERS else "")
+def listed(texts: Iterable[str]) -> str:
+    """Join the first few texts, for a message."""
+    items = list(texts)
+    return ", ".join(items[:MAX_NAMED_MEMBERS]) + (", and so on" if len(items) > MAX_NAMED_MEMBERS else "")

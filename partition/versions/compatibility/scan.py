@@ -16,6 +16,7 @@ from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.declared.plugin_table import PluginTable
 from partition.features.sessions.deletion_handlers import reads_last_fields
+from partition.objects.schema.former_forms import FormerForms
 from partition.objects.schema.kinds import USER, Kind
 from partition.versions.compatibility.comparison import compare, unreadable_by_old
 from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
@@ -24,6 +25,7 @@ from partition.versions.compatibility.findings import Findings
 from partition.versions.compatibility.objects import KindScan, Standards
 from partition.versions.compatibility.pending_work import NOUNS, OPERATIONS, WorkScan, records_in
 from partition.versions.compatibility.resets import LiveValues
+from partition.versions.compatibility.round_trips import TripBudget
 from partition.versions.compatibility.sampling import Depth, is_worth_sampling
 from partition.versions.compatibility.shapes import ANY, Shape, dotted
 from partition.versions.compatibility.without_edition import stops_removal_of_kind
@@ -89,7 +91,8 @@ class Scan:
     """Compares the plugins of `table` with the `old` ones, and tests the items of its `scope`.
 
     `counts` has a group's objects by kind and schema. `plugin` names the one that changes, or is "" for all.
-    For `pending`, see `StoredData`. Raises PluginLoadError if a schema has no migration.
+    For `pending`, see `StoredData`. With `tries_way_back`, it also runs the migrations back, which a
+    worker leaves to its dry run. Raises PluginLoadError if a schema has no migration.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class Scan:
         is_rollback: bool = False,
         depth: Depth = Depth.FULL,
         pending: Mapping[str, int] = {},
+        tries_way_back: bool = False,
     ) -> None:
         table.refuse_schemas(_required_schemas(old, table, counts))
         self._is_rollback = is_rollback
@@ -118,9 +122,10 @@ class Scan:
         old = self._old = replace(old, kinds=old.kinds | unknown)
         self._comparison = compare(self._changing(old), new)
         self._findings = Findings()
+        self._trips = TripBudget(is_enabled=tries_way_back and not is_rollback)
         self._redefined = new.redefined_since(old)
         self._kinds = {name: self._scan_of(name, each) for name, each in self._comparison.kinds.items()}
-        self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings)
+        self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings, self._trips)
         self._replaced = dict(self._replaced_kinds())
         scope = self._scope()
         sampled = {*self._sampled_objects(scope, depth), *self._sampled_work(scope, depth, pending)}
@@ -154,7 +159,7 @@ class Scan:
         counts = Counter(self._counts.get(name, {}))
         if name == self._table.user_kind:
             counts[kind.schema] += self._count(USER)  # they logged in before the game had a kind of users
-        forms = self._table.former_forms.get(kind.plugin)
+        forms = self._table.former_forms.get(kind.plugin) or FormerForms()
         return KindScan(
             kind=kind,
             old=self._old.kinds[name],
@@ -169,7 +174,7 @@ class Scan:
     def _standards(self, plugin: str) -> Standards:
         """A rollback is urgent, and is meant to hide what the newer version has added."""
         rules = () if self._is_rollback else self._table.rules.get(plugin, ())
-        return Standards(rules, self._is_rollback, self._redefined)
+        return Standards(rules, self._is_rollback, self._redefined, self._trips)
 
     def _removed_kinds(self) -> dict[str, Declared]:
         return {
@@ -235,6 +240,8 @@ class Scan:
                 with_transients.update(stored_as)
             if scan.reads_all:
                 kinds |= dict.fromkeys([*stored_as, *carriers])
+            elif scan.gains:
+                kinds[name] = None
             elif scan.outdated_schemas:
                 kinds[name] = scan.outdated_schemas
         if self._work.is_needed:

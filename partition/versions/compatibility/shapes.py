@@ -106,6 +106,12 @@ class Shape(Struct, frozen=True, omit_defaults=True):
             return {cls for item in self.items for cls in item.classes}
         return _PLAIN_CLASSES.get(self.form, _ALL_PLAIN_CLASSES)
 
+    def parts(self) -> Iterator[Shape]:
+        """Yield this shape, and all shapes inside it."""
+        yield self
+        for inner in (*self.items, *(slot.shape for slot in self.slots.values())):
+            yield from inner.parts()
+
     def resembles(self, value: Any) -> bool:
         """Whether a plain value has the structure of this shape. Limits are not checked."""
         cls = str if isinstance(value, str) else type(value)

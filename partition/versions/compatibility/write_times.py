@@ -47,8 +47,7 @@ def conflicts(old: Declared, new: Declared, *, is_strict: bool) -> Iterator[Conf
                 schema,
                 f"{subject} has another migration than in the version that was rolled back, whose values are "
                 "still in {}. To prevent that, let moving entities arrive, "
-                "and try again. If objects remain, write or delete them, or keep the former migration and "
-                "correct it in a new schema.",
+                "and try again. If objects remain, keep the former migration and correct it in a new schema.",
             )
         elif moved_to := _new_number(schema, old, new):
             yield Conflict(
@@ -138,7 +137,10 @@ class FormerDefaults:
     def _describe_return(self, name: str, default: str) -> str:
         place = Place(owner=self._kind.cls.__name__, member=name, schema=self._kind.schema + 1)
         remedy = place.migration(f'dropped=["{name}"]')
-        return f"{place} returns in {{}} with its former default, {default}. To reset it in all, {remedy}."
+        return (
+            f"{place} returns in {{}} with its former default, {default}. To prevent that, replace that "
+            f"value in a migration function. To delete its values in all objects instead, {remedy}."
+        )
 
     def _describe(self, name: str, default: Any) -> str:
         owner = self._kind.cls.__name__

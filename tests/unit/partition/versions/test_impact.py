@@ -223,9 +223,10 @@ def test_fields_that_a_migration_removes_are_listed(farms: Farms, migration: str
         {'"market"': '"market", schema=2', "orders": "sales"}, f"plugin.migrate(Market, to=2{migration}"
     )
     dropped = [str(each) for each in dropped_by(world, version)]
-    assert (
-        dropped == ["Migrating the kind market to schema 2 removes orders from up to 1 object."] * is_dropped
-    )
+    expected = "Migrating the kind market to schema 2 removes orders from up to 1 object."
+    if "dropped" in migration:
+        expected += " That deletes its values."
+    assert dropped == [expected] * is_dropped
 
 
 def test_ordinary_reload_reads_no_objects(farms: Farms, monkeypatch: pytest.MonkeyPatch) -> None:
