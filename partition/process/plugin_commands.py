@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -439,28 +438,30 @@ class PluginCommands:
         if check is not None and check.change == key and check.scan.values.store is store:
             revision = self._versions.current.plugin_set.revision
             if check.plan.before.revision == revision and change.revision in (None, revision):
-                check.scan.report = partial(self._report, command)
                 return check
         self._forget_check()
         values = GroupValues(store, self._versions.current.table, self._awaited_work)
-        scan = LiveScan(values, partial(self._report, command))
+        scan = LiveScan(values, self._report)
         try:
             plan = await self._plan(command, change, scan)
             plan = replace(plan, result=await scan.named(plan.result))
             self._check = _Check(key, plan, scan, self._loop.call_later(CHECK_KEPT_S, self._expire_check))
             return self._check
         finally:
-            if self._check is None or not self._check.plan.tests_values:
+            if self._check is None:
+                scan.cancel()
+            elif not self._check.plan.tests_values:
                 scan.values.close()
 
     def _awaited_work(self) -> Iterable[Background]:
         active = self._active()
         return active.primary.group.background_work.awaited.values() if active else ()
 
-    def _report(self, command: PolledCommand, progress: str) -> None:
+    def _report(self, progress: str) -> None:
+        assert self._running is not None
         if self._active() is None:
             raise Retryable(NO_LONGER_PRIMARY)
-        command.report(progress)
+        self._running.command.report(progress)
 
     def _expire_check(self) -> None:
         if self._running is None:

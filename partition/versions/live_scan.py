@@ -45,9 +45,15 @@ class LiveScan:
     def __init__(self, values: GroupValues, report: Callable[[str], None]) -> None:
         self.values = values
         self._loop = asyncio.get_running_loop()
-        self.report = report
+        self._report = report
         self._scan: Scan | None = None
+        self._is_cancelled = False
         self.tested = 0
+
+    def cancel(self) -> None:
+        """Stop watching, and end a thread that still asks for `batches`."""
+        self._is_cancelled = True
+        self.values.close()
 
     def batches(self, scope: Scope, snapshot: ImageSnapshot | None = None) -> Iterator[list[Item]]:
         """Yield all items of the scope, as they are now or in an earlier snapshot. Call it in a thread."""
@@ -60,6 +66,8 @@ class LiveScan:
             count = min(2 * count, BATCH_ITEMS) if was_quick else len(batch) // 2 + 1
 
     async def _next_batch(self, items: Iterator[Item], count: int) -> list[Item]:
+        if self._is_cancelled:
+            raise PluginLoadError("the check was cancelled")
         batch = []
         size = 0
         deadline = time.monotonic() + SLICE_S
@@ -69,7 +77,7 @@ class LiveScan:
             if len(batch) >= count or size >= BATCH_BYTES or time.monotonic() > deadline:
                 break
         total = max(self.values.total, self.tested)
-        self.report(f"{self.tested:,} of {total:,} objects" if batch else "counting other affected data")
+        self._report(f"{self.tested:,} of {total:,} objects" if batch else "counting other affected data")
         self.tested += len(batch)
         return batch
 
@@ -95,7 +103,7 @@ class LiveScan:
             may_wait = is_last and time.monotonic() < give_up_at
             if has_caught_up and not (may_wait and self.values.awaits_write_back):
                 return
-            self.report("objects that were written meanwhile")
+            self._report("objects that were written meanwhile")
             await asyncio.sleep(0.001)
 
     def _test_slice(self, scan: Scan) -> bool:
