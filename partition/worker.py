@@ -316,7 +316,7 @@ class Worker:
             self._gossip.report_now()
         self._lifeline.ready(self._listener.endpoint)
         self._lifeline.preload(imported_world_modules())
-        self._plugin_commands.complete_indexes()
+        self._plugin_commands.indexes.complete()
 
     # --- the role ---
 

@@ -7,6 +7,7 @@
 * `checkpointer`: checkpoints.
 * `worker_memory`, `memory`, `load_guard`, `reclaimer`: limiting and freeing memory.
 * `admin_commands`, `plugin_commands`, `polled_command`: operators' commands, and those that change plugins.
+  `index_builder` and `deferred_check` do their long work.
 * `report`, `metrics`, `incident_file`: what operators see.
 * `half_done`: the exit after an unhandled exception.
 """

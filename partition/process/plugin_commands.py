@@ -34,9 +34,9 @@ from connserver.plugin.imports.packages import PluginPackage
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.kernel.handlers.effects import Background
 from partition.objects.memory import MemoryLimit
-from partition.objects.schema.kinds import Kinds
 from partition.objects.store import Store
 from partition.process.deferred_check import DeferredCheck
+from partition.process.index_builder import IndexBuilder
 from partition.process.memory import free_unloaded_plugins
 from partition.process.polled_command import PolledCommand
 from partition.process.promotion import ActivePrimary
@@ -59,8 +59,6 @@ PLUGIN_REQUESTS: Final = (
 )
 PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
 
-INDEX_BATCH_OBJECTS = 256
-"""The number of objects that are indexed in one turn, which takes a few milliseconds."""
 PRELOAD_KEPT_S = 300.0
 """A preloaded version that the group has not switched to is unloaded after this time."""
 CHECK_KEPT_S = 1_800.0
@@ -119,6 +117,7 @@ class PluginCommands:
         time_limit: Callable[[], AbstractContextManager[None]] = nullcontext,
         level: Callable[[], int] = lambda: KNOWN,
     ) -> None:
+        self.indexes = IndexBuilder(loop, backup, memory)
         self._level = level
         self._memory = memory
         self._time_limit = time_limit
@@ -230,17 +229,6 @@ class PluginCommands:
         except PluginsChanged as error:
             self._running.command.abandon(error)
 
-    def complete_indexes(self) -> None:
-        """Build the search indexes in the background, as far as they fit. Only searches wait for that."""
-        if self._memory is not None and self._memory.is_nearly_exhausted():
-            return
-        backup = self._backup()
-        if backup is None:
-            return
-        has_more = backup.store.read_search_indexes(INDEX_BATCH_OBJECTS)
-        if has_more:
-            self._loop.call_soon(self.complete_indexes)
-
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
         self._expire_check()  # of its time as the primary, which would keep the old version in memory
@@ -264,12 +252,12 @@ class PluginCommands:
         if current.table is former.table and current.plugin_set.revision == former.plugin_set.revision:
             return  # only a claim has changed
         kinds = current.table.kinds
-        await self._read_indexes(kinds)
+        await self.indexes.build(kinds)
         backup = self._backup()
         if backup is not None and self._active() is None:
             backup.store.bind(kinds)
             free_unloaded_plugins()
-        self.complete_indexes()
+        self.indexes.complete()
         self._imported -= self._versions.current.plugin_set.digests  # the preload needs no second collection
         self._log_plugin_set("plugins.followed")
         self._changed()
@@ -317,7 +305,7 @@ class PluginCommands:
             plan = await self._untested_plan(change)
         new = await self._import(plan)
         if check is not None:
-            await self._prepare_indexes(new.table.kinds, command)
+            await self.indexes.prepare(new.table.kinds, self._versions.current.table.kinds, command)
             await check.scan.catch_up(plan, new.table, is_last=False)
             check.scan.conclude(plan, request.accepted)
             check.preloaded = new
@@ -340,7 +328,7 @@ class PluginCommands:
             self._imported = plan.plugin_set.digests
         else:
             new = await self._import(plan)
-        await self._prepare_indexes(new.table.kinds, command)
+        await self.indexes.prepare(new.table.kinds, self._versions.current.table.kinds, command)
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
         message = await command.finish()
@@ -388,33 +376,6 @@ class PluginCommands:
         if backup is None:
             raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
         return backup.store
-
-    async def _read_indexes(self, kinds: Kinds, memory: MemoryLimit | None = None) -> None:
-        """Build new indexes in small steps, so that the first lookup does not block the worker.
-
-        With `memory`, raises PluginLoadError if they do not fit, before an allocation can fail.
-        """
-        while (backup := self._backup()) is not None:
-            has_more = backup.store.read_indexes(kinds, INDEX_BATCH_OBJECTS)
-            if not has_more:
-                return
-            if memory is not None and memory.is_nearly_exhausted():
-                raise _indexes_too_large(memory)
-            await asyncio.sleep(0)
-
-    async def _prepare_indexes(self, kinds: Kinds, command: PolledCommand) -> None:
-        """Build a change's indexes. Those for searches stop before their memory would turn players away."""
-        memory = self._memory
-        started = self._loop.time()
-        await self._read_indexes(kinds, memory)
-        while self._store().read_search_indexes(INDEX_BATCH_OBJECTS, kinds):
-            if memory is not None and _is_near_limit(memory):
-                adds_indexes = _search_orders(kinds) > _search_orders(self._versions.current.table.kinds)
-                if adds_indexes:
-                    raise _indexes_too_large(memory)
-                return  # a repair must stay possible, and the switch frees the former indexes
-            command.report(f"building search indexes for {self._loop.time() - started:.0f} s")
-            await asyncio.sleep(0)
 
     async def _untested_plan(self, change: PluginChange) -> PlannedChange:
         group = self._versions.plan_input(self._store(), with_objects=False)
@@ -515,7 +476,7 @@ class PluginCommands:
         result = self._versions.switch(plan, new, group.store, group.system_objects)
         active.use(new)
         self._log_plugin_set("plugins.switched")
-        self._loop.call_soon(self.complete_indexes)
+        self._loop.call_soon(self.indexes.complete)
         return result
 
     def _defer_check(self, active: ActivePrimary, plan: PlannedChange, values: GroupValues) -> None:
@@ -541,19 +502,3 @@ def _urgency(change: PluginChange) -> int:
     if change.action != "rollback":
         return 0
     return 2 if change.depth is Depth.SAMPLE else 1
-
-
-def _is_near_limit(memory: MemoryLimit) -> bool:
-    used = memory.measure()  # updates `is_near`
-    return bool(used) and memory.is_near
-
-
-def _search_orders(kinds: Kinds) -> int:
-    return sum(len(kind.search) for kind in kinds.searchable())
-
-
-def _indexes_too_large(memory: MemoryLimit) -> PluginLoadError:
-    return PluginLoadError(
-        f"the plugin's new indexes do not fit into the worker's {memory.limit >> 20} MiB; raise "
-        "`worker_memory_mb` in `[limits]` and run `cs-cluster apply` first; nothing was changed"
-    )

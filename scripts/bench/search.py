@@ -33,7 +33,7 @@ from partition.loading.assembly import assemble
 from partition.messages.callers import SYSTEM_CALLER
 from partition.messages.operations import CallObject
 from partition.objects.store import Store
-from partition.process.plugin_commands import INDEX_BATCH_OBJECTS
+from partition.process.index_builder import INDEX_BATCH_OBJECTS
 
 plugin = Plugin("bench", version="1")
 random = Random(1)

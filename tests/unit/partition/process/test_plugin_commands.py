@@ -24,7 +24,7 @@ from connserver.errors import ClusterError
 from connserver.plugin.package import pack
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
-from partition.process import plugin_commands
+from partition.process import index_builder
 from partition.process.plugin_commands import PluginCommands
 from partition.process.promotion import promote
 from partition.serving.backup import Backup
@@ -243,7 +243,7 @@ def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> 
 def test_an_index_that_exceeds_the_memory_limit_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(plugin_commands, "INDEX_BATCH_OBJECTS", 0)
+    monkeypatch.setattr(index_builder, "INDEX_BATCH_OBJECTS", 0)
     primary = Primary(tmp_path)
     primary.memory = MemoryLimit(256 << 20, lambda: 250 << 20, "group 0")
     indexed = FIRST_VERSION.replace('room("rink")', 'room("rink", index=["goals"])')
@@ -257,5 +257,5 @@ def test_an_index_that_exceeds_the_memory_limit_is_refused(
 @pytest.mark.parametrize(("used_mb", "is_built"), [(100, True), (250, False)])
 def test_search_indexes_are_built_in_the_background_only_while_they_fit(used_mb: int, is_built: bool) -> None:
     commands = Mock(_memory=MemoryLimit(256 << 20, lambda: used_mb << 20, "group 0"))
-    PluginCommands.complete_indexes(commands)
+    index_builder.IndexBuilder.complete(commands)
     assert commands._backup().store.read_search_indexes.called == commands._loop.call_soon.called == is_built
