@@ -146,7 +146,7 @@ def test_a_mark_reaches_other_machines_and_stays_exact_when_its_steps_expire(arc
     assert archive.restore(archive.n1) == max(archive.states)
     archive.cut(archive.n2)
     (mark,) = archive.n2.catalog().marks
-    assert mark.code == "my-game 1 (aa) -> 2 (bb)"
+    assert mark.code == "my-game 1 (aa) → 2 (bb)"
     assert mark.label == "reload my-game" and archive.restore(archive.n1, mark.time) == mark.time
 
 

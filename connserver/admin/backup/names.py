@@ -21,6 +21,8 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from connserver.cluster.plugin_changes import DIGEST_CHARS, describe_version
+
 TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 ID_CHARS: Final = 8
 FOLDER_SUFFIX: Final = ".d"
@@ -29,7 +31,6 @@ RESTORE: Final = "restore"
 """The label of the mark at which a restore replaced the game data."""
 DEPLOY: Final = "deploy"
 MAX_LABEL_CHARS: Final = 80
-DIGEST_CHARS: Final = 8
 VERSION_CHARS: Final = 24
 """Keeps a name within the 143 characters that a `crypt` remote allows."""
 
@@ -96,8 +97,9 @@ class MarkedChange(NamedTuple):
     digest: str
 
     def __str__(self) -> str:
-        sides = ((self.was, self.was_digest), (self.now, self.digest))
-        return f"{self.plugin} {' -> '.join(describe_code(*side) for side in sides)}"
+        former = describe_version(self.was, self.was_digest) if self.was_digest else "none"
+        new = describe_version(self.now, self.digest) if self.digest else "none"
+        return f"{self.plugin} {former} → {new}"
 
     def encode(self) -> str:
         """Return the shortened form that a file name has."""
@@ -130,11 +132,6 @@ class Mark(Entry):
     def code(self) -> str:
         """The plugins' versions and digests before and after the operation, or ""."""
         return ", ".join(str(change) for change in self.changes if change.plugin)
-
-
-def describe_code(version: str, digest: str) -> str:
-    """Name a plugin's code. Authors often keep a version's number, so only the digest tells two apart."""
-    return f"{version} ({digest[:DIGEST_CHARS]})" if digest else "none"
 
 
 def safe_in_name(text: str) -> str:

@@ -17,10 +17,10 @@ from connserver import system
 from connserver.admin.backup.attachments import open_attachments
 from connserver.admin.backup.extract import write_files
 from connserver.admin.backup.images import newest_images
-from connserver.admin.backup.names import describe_code
 from connserver.admin.backup.origin import read_origin
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
+from connserver.cluster.plugin_changes import describe_version
 from connserver.config import ClusterConfig, Locations
 from connserver.config.plugin_manifest import read_manifest
 from connserver.errors import ClusterError
@@ -82,7 +82,7 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
 def _describe_running(running: Counter[tuple[str, str, str]], groups: int) -> Iterator[str]:
     for (name, version, digest), count in sorted(running.items()):
         where = f" in {count} of {groups} groups" if count < groups else ""
-        yield f"{name} {describe_code(version, digest)}{where}"
+        yield f"{name} {describe_version(version, digest)}{where}"
 
 
 def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:

@@ -54,7 +54,7 @@ def _asking_for_mark(function: FunctionT) -> FunctionT:
                 raise
             ambiguity = error.ambiguity
         echo(f"Several marks could be meant: {ambiguity.reason}.", err=True)
-        index = choose("Before which update?", [*map(on_one_line, ambiguity.lines)])
+        index = choose("Go back to before number", [*map(on_one_line, ambiguity.lines)])
         options["before"] = list(ambiguity.candidates)[index]
         return function(*arguments, **options)
 

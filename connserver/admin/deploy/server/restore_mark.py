@@ -8,7 +8,7 @@ from contextlib import suppress
 from hashlib import sha256
 
 from connserver.admin.backup.marks import latest_mark, save_mark
-from connserver.admin.backup.names import DEPLOY, DIGEST_CHARS, Mark, MarkedChange
+from connserver.admin.backup.names import DEPLOY, Mark, MarkedChange
 from connserver.admin.backup.targets import mark_name
 from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import SETTINGS
@@ -17,6 +17,7 @@ from connserver.admin.deploy.server.convergence import PendingChange, plugin_cha
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.plugins.change import GroupPlugin
 from connserver.cluster.admin_api.plugins import PluginRow, WorkerPlugin
+from connserver.cluster.plugin_changes import DIGEST_CHARS
 from connserver.config import ClusterConfig, Locations
 from connserver.config.load import load_for_other_host
 from connserver.config.plugin_manifest import read_manifest
@@ -32,9 +33,8 @@ def mark_deployment(game: GameDirectory, config: ClusterConfig, *, may_resume: b
     changes = [identity]
     with suppress(ConnServerError, OSError):  # this deployment may be the repair
         running, groups = read_plugins(config)
-        for pending in plugin_changes(
-            load_for_other_host(game.staged / SETTINGS), game.path, running, groups
-        ):
+        staged = load_for_other_host(game.staged / SETTINGS)
+        for pending in plugin_changes(staged, game.path, running, groups):
             changes += _marked(pending, running)
         latest = latest_mark(config) if may_resume else None
         if latest and identity in latest.changes and _has_taken_effect(latest, running):

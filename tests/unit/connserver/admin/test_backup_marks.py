@@ -135,7 +135,7 @@ def test_a_terminal_asks_about_the_candidates_of_a_server(monkeypatch, digest, g
 
     words = ["--before", "update", *flags]
     output = CliRunner().invoke(restore, words, input="3\n1\n").output
-    assert ("game 1 (a) -> 1 (b)" in output) == asks
+    assert ("game 1 (a) → 1 (b)" in output) == asks
     assert f"selected {mark_name(found[0 if asks else 1])}" in output
     assert CliRunner().invoke(restore, words, input="").exit_code == int(asks)
 
@@ -172,7 +172,7 @@ def test_a_mark_records_any_version_beside_its_released_name(config):
     mark = marks.latest_mark(config)
     assert marked == (mark_name(mark), "")
     assert mark.name.endswith("/1000-reload-game.mark")
-    assert mark.code == "game 1 (aaaaaaaa) -> 2-b-- (bbbbbbbb)"
+    assert mark.code == "game 1 (aaaaaaaa) → 2-b-- (bbbbbbbb)"
 
 
 @pytest.mark.parametrize(("level", "lines"), [(FeatureLevel.RESTORES, 1), (FeatureLevel.DEPARTURES, 2)])
@@ -209,7 +209,7 @@ def test_a_deployment_keeps_its_mark_once_it_has_changed_a_group(config, tmp_pat
     failed = restore_mark.mark_deployment(game, config, may_resume=True)
     name = restore_mark.mark_deployment(game, config, may_resume=True)
     assert name != failed
-    assert marks.latest_mark(config).code.count("1 (a) -> 2") == 2
+    assert marks.latest_mark(config).code.count("1 (a) → 2") == 2
 
     monkeypatch.setenv(marks.DEPLOYMENT_MARK, name)
     assert marks.mark_change(Mock(config=config), TYPO, print).name == name
