@@ -63,6 +63,7 @@ def test_a_rescue_restarts_a_machine_that_cannot_load_the_plugins_but_not_a_slow
         "try_status": status,
         "Admin": admin,
         "Locations": None,
+        "withdraw_if_unstarted": None,
     }
     for name, result in results.items():
         monkeypatch.setattr(steps, name, Mock(return_value=result))
@@ -101,6 +102,7 @@ def test_a_rollback_that_only_ends_an_open_change_is_followed_by_a_reload(
     results = {
         "load_cluster": None,
         "Locations": None,
+        "withdraw_if_unstarted": None,
         "Admin": nullcontext(),
         "read_plugins": ([], [0]),
         "plugin_changes": [convergence.PendingChange("rollback", "game", tmp_path, [0])],
