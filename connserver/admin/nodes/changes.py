@@ -296,7 +296,7 @@ class _NodeChange:
         """Take the removed node out of cluster.toml. The settings may have changed while its groups moved."""
         latest = NodeList(self._admin, self._callbacks.load_config)
         # With several nodes on this host, the one that answered may not have known of the removal yet.
-        while any(
+        while latest.number < self._list.number or any(
             node.name == self._removed and node.leaving and node.removing for node in latest.active.nodes
         ):
             self._follow()

@@ -78,6 +78,8 @@ class NodeList:
         self._file_content = self.file_config.file.read_bytes()
         self._snapshot = self._snapshot_with_placement()
         self.status, settings = self._snapshot
+        self.number = settings.number
+        """The number of the snapshot's settings or, after `apply`, of the new ones."""
         self._running = read_settings(admin.locations.cluster_dir)
         self.local_nodes = list(self._running)
         first = next(iter(self._running.values()))
@@ -160,12 +162,12 @@ class NodeList:
         read_file = "" if edit.has_pending_edits else shared_text(edit.file_config)
         save(path, edit.content)
         try:
-            number = propose_change(self._admin, edit.change, self._snapshot, read_file)
+            self.number = propose_change(self._admin, edit.change, self._snapshot, read_file)
         except BaseException:
             save(path, self._file_content)
             raise
         with continuing(say):
-            follow_change(self._admin, edit.change, self._snapshot, number, say)
+            follow_change(self._admin, edit.change, self._snapshot, self.number, say)
 
     def _snapshot_with_placement(self) -> Snapshot:
         """Read a snapshot. A node may be restarting, and then does not know the placement at first."""

@@ -258,6 +258,23 @@ def test_an_undo_is_planned_again_with_the_operators_choices(tab: Tab, console: 
     assert ("undo.plan", request) in console.calls
 
 
+def test_a_stale_undo_is_planned_again(tab: Tab, console: CannedConsole) -> None:
+    go(tab, "#/undo?user=ben&since=1h")
+    tab.press("Undo 2 actions…")
+    console.answers["undo.plan"] = lambda _: {**PLAN, "notes": ["the second plan"]}
+    answer = console.answer
+
+    def refuse_run(name: str, given: Any, *, has_pass: bool) -> Any:
+        if name == "undo.run":
+            return 409, {"error": "a group was split", "code": "stale"}
+        return answer(name, given, has_pass=has_pass)
+
+    with patch.object(console, "answer", refuse_run):
+        tab.press("Undo 2 actions")
+        tab.sees("Review the new plan")
+    tab.sees("the second plan")
+
+
 def test_an_area_is_restored_without_the_entities_that_were_left_out(
     tab: Tab, console: CannedConsole
 ) -> None:

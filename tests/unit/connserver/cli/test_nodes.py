@@ -359,3 +359,18 @@ def test_settings_applied_during_the_question_are_kept(world: World, monkeypatch
     assert world.run("add", "n4", "10.77.0.14", "--detach").exit_code == 0
     assert "n4" in nodes_in(world.text)
     assert json.loads(world.text)["storage"]["history_days"] == 30
+
+
+def test_a_node_that_has_not_heard_of_a_removal_does_not_make_it_look_cancelled(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lagging = [world.send("settings", {}, 1) | {"number": 0}]
+    world.after_apply = lambda: setattr(world, "replicas", ["n1"])
+
+    def send(admin: object, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
+        if command == "settings" and world.applied and lagging:
+            return lagging.pop()
+        return world.send(command, arguments, timeout_s)
+
+    monkeypatch.setattr("connserver.admin.client.Admin.send", send)
+    assert "n3 was removed" in world.run("remove", "n3", "--yes").output
