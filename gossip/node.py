@@ -142,12 +142,12 @@ class GossipNode:
         self.local_processes = LocalProcesses(
             identity,
             logs,
-            lambda: self.admin_answers.routes,
-            lambda: self.admin_answers.cluster,
-            self.admin_answers.stamp,
-            self.admin_handlers,
-            self.clocks.read,
-            startup.crashes,
+            routes=lambda: self.admin_answers.routes,
+            cluster=lambda: self.admin_answers.cluster,
+            stamp=self.admin_answers.stamp,
+            handlers=self.admin_handlers,
+            clock=self.clocks.read,
+            crashes=startup.crashes,
         )
         self._operations: OperationDriver = OperationDriver(
             self._observe, logs, self.local_processes.submit, probes.port
