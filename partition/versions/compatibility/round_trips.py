@@ -77,11 +77,13 @@ def rewritten(difference: Difference, before: Any, after: Any, write: Callable[[
     version makes of a field or an argument. Numbers may get wider, and records may gain defaults.
     """
     path = difference.place.new
+    name = str(path[0])
+    if type(after.get(name)) is not type(before.get(difference.place.old[0])):
+        return []  # a migration has converted it, which is the common case
     unmigrated = set(map(repr, values_at(after, path)))
     stored = [each for each in values_at(before, difference.place.old) if repr(each) in unmigrated]
     if not stored:
         return []
-    name = str(path[0])
     try:
         written = values_at({name: as_stored(write(name, copied(after[name])))}, path)
     except MISFIT_ERRORS:
