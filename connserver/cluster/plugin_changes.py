@@ -146,7 +146,8 @@ class ChangeRecords:
         switched = self.switched_by(record)
         if switched:
             record = self.applied[switched[0]]  # it has the mark
-        return OpenChange(record, switched, sorted(claims))
+        remaining = sorted(claims.keys() - set(switched))  # a repeated command can select those again
+        return OpenChange(record, switched, remaining) if remaining else None
 
     def canary(self) -> OpenChange | None:
         """Return the last reload or rollback, if some groups still run another version."""
