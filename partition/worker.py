@@ -13,13 +13,14 @@ import asyncio
 import os
 import secrets
 from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 import zmq
 
 from connserver import telemetry
-from connserver.cluster.activity_page import ActivityWriter, activity_page_path
+from connserver.cluster.activity_page import ActivityWriter, activity_page_path, unfinished_handler
 from connserver.cluster.messages import (
     BACKUP,
     DRAINING,
@@ -39,6 +40,7 @@ from connserver.cluster.route_feed import RouteFeed
 from connserver.cluster.states import PLUGINS_UNLOADABLE
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.limits import PLUGIN_CHECK_S, PLUGIN_RETRY_S
+from connserver.native import stacks
 from connserver.protocol.records import replace
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
@@ -69,6 +71,7 @@ from partition.process.role_rules import Action, WorkerStatus, next_action
 from partition.process.worker_memory import WorkerMemory
 from partition.process.worker_state import WorkerState
 from partition.serving.backup import Backup
+from partition.serving.culprits import incident_of
 from partition.serving.primary import Primary
 from partition.versions.version_manager import new_version_manager
 from partition.versions.world_modules import imported_world_modules
@@ -171,9 +174,20 @@ class Worker:
     def start(self) -> None:
         """Listen, and connect to the gossip process."""
         folder = self._options.locations.node_dir(self._options.node)
+        self._report_native_crash(folder)
         self._plugins = new_version_manager(self._config, folder, self._group)
         self._plugin_loader = PluginLoader(self._loop, self._plugins)
         self._listen()
+
+    def _report_native_crash(self, folder: Path) -> None:
+        """Add the native stack of the previous worker's crash to the incident of its handler."""
+        frames = stacks.take_over(folder / f"w-{self._group}.stack")
+        if not frames:
+            return
+        incidents = IncidentFile(self._options.locations.log_dir, self._options.node)
+        text = "\n".join([f"a worker crashed in the native function {frames[0]}", *frames])
+        handler = unfinished_handler(activity_page_path(folder, self._group))
+        incidents.report(text, incident_of(handler[2]) if handler else "")
 
     def _listen(self) -> None:
         """Listen, as soon as the port is free: the process that this one replaces may still use it."""

@@ -10,6 +10,7 @@ from connserver.admin.client import Admin, listens
 from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.polling import attempts
 from connserver.admin.roles import VIEWER
+from connserver.cluster.activity_page import CRASH_INCIDENT
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes
@@ -60,9 +61,12 @@ def incident_lines(admin: Admin, incident: str, limit: int = 100) -> list[LogFie
     folder = admin.locations.log_dir
     missing = list[str]()
     lines = read_incidents(folder, incident, limit) if incident else []
-    if incident and not lines:
+    if incident and (not lines or incident.startswith(CRASH_INCIDENT)):
         try:
-            lines, missing = _ask_other_machines(admin, incident, limit)
+            remote, missing = _ask_other_machines(admin, incident, limit)
+            for line in remote:
+                if line not in lines:  # the nodes of one machine share its logs
+                    lines.append(line)
         except ClusterError as error:
             missing = [str(error)]
     if not lines:
@@ -88,7 +92,7 @@ def _ask_other_machines(admin: Admin, incident: str, limit: int) -> tuple[list[L
                 lines += _ask(admin, ReadIncidents(group_on[node.name], node.name, incident, limit))
             except ClusterError as error:
                 missing.append(f"{node.name}: {error}")
-        if incident and lines:
+        if incident and lines and not incident.startswith(CRASH_INCIDENT):
             break
     return lines, missing
 

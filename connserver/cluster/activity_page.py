@@ -8,9 +8,8 @@ messages. The page is a small file in the node's directory. It identifies its ow
 that starts later can detect the crash too. Reads need no lock: the request is read after the worker has
 exited, the counter is only compared with its last value, and a checksum invalidates a torn read of the lease.
 
-Additional slots identify the client on whose behalf a callback or background job runs. A thread that hangs
-while holding the GIL prevents all others from starting anything, so a hang is attributed to the activity that
-started last.
+Additional slots identify the running handler and background jobs, and for whom they run. A crash or hang is
+attributed to the activity that started last: a thread that holds the GIL keeps all others from starting.
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ _LEASE_AT = 128  # not in a cache line that the worker writes
 _CALLBACK_AT = 256
 _SIZE = 4096
 _JOBS_AT = range(_CALLBACK_AT + _SLOT.size, _SIZE, _SLOT.size)
+_SLOTS_AT = (0, _CALLBACK_AT, *_JOBS_AT)
 _UINT64_MAX = (1 << 64) - 1
 
 _NS_PER_S = 1_000_000_000
@@ -48,8 +48,13 @@ _NS_PER_S = 1_000_000_000
 _Word: TypeAlias = Annotated[int, Meta(ge=0)]
 Source: TypeAlias = tuple[_Word, _Word, _Word]
 """The origin of a request: (gateway boot, connection, sequence) for a client's request, (0, group + 1,
-number) for an outbox message, or zeros for a tick. For hangs, see also `partition.serving.culprits`.
+number) for an outbox message, or zeros for a tick. For handlers, see also `partition.serving.culprits`.
 """
+
+ONLY_HANGS = 1 << 61
+"""In the first number of a background job's source: the job is not blamed for a crash."""
+CRASH_INCIDENT = "crash-"
+"""How the incident of a crashing handler begins. Every machine on which it has crashed can add to it."""
 
 
 class WorkerCrash(Row):
@@ -69,7 +74,7 @@ class ActivityWriter:
         self._steps = 0
         self._serials = count(1)
         self._free_slots = deque(_JOBS_AT)
-        self._memory[_CALLBACK_AT:] = bytes(_SIZE - _CALLBACK_AT)
+        self.leave_handlers()
         self.leave()
         self.set_watched(False)
         pid = os.getpid()
@@ -92,6 +97,11 @@ class ActivityWriter:
     def leave_callback(self) -> None:
         """Record the end of the callback."""
         self._pack(self._memory, _CALLBACK_AT, 0, 0, 0, 0)
+
+    def leave_handlers(self) -> None:
+        """Clear the callback and the background jobs, so that they are not blamed for the worker's exit."""
+        if not self._memory.closed:
+            self._memory[_CALLBACK_AT:] = bytes(_SIZE - _CALLBACK_AT)
 
     @contextmanager
     def job(self, source: Source) -> Iterator[None]:
@@ -151,6 +161,7 @@ class ActivityWriter:
     def close(self) -> None:
         """Mark the worker as idle and unmap the page, on a graceful shutdown."""
         self.leave()
+        self.leave_handlers()
         self._memory.close()
 
 
@@ -162,14 +173,13 @@ class ActivityReader:
 
     @property
     def source(self) -> Source | None:
-        """The request that is running, or was when the worker crashed; None if there is none."""
-        running, boot, connection, sequence = _SLOT.unpack_from(self._memory, 0)
-        return (boot, connection, sequence) if running else None
+        """What is to blame if the worker has crashed; None if nothing was running."""
+        return _blamed_for_crash(self._memory)
 
     @property
     def hanging(self) -> Source | None:
         """The source of the running request, callback or background job that started last."""
-        serial, *source = max(_SLOT.unpack_from(self._memory, slot) for slot in (0, _CALLBACK_AT, *_JOBS_AT))
+        serial, *source = max(_SLOT.unpack_from(self._memory, slot) for slot in _SLOTS_AT)
         return (source[0], source[1], source[2]) if serial else None
 
     @property
@@ -178,8 +188,9 @@ class ActivityReader:
         return int(_PROGRESS.unpack_from(self._memory, _PROGRESS_AT)[0])
 
     def forget(self) -> None:
-        """Clear the request after a crash was reported."""
-        _SLOT.pack_into(self._memory, 0, 0, 0, 0, 0)
+        """Mark all slots as idle after a crash was reported. Their sources stay for `unfinished_handler`."""
+        for slot in _SLOTS_AT:
+            _PROGRESS.pack_into(self._memory, slot, 0)
 
     def set_lease(self, grant: int, until: float) -> None:
         """Allow the worker with this grant to answer reads until `until`, in seconds of the boot clock."""
@@ -189,6 +200,24 @@ class ActivityReader:
     def close(self) -> None:
         """Unmap the page."""
         self._memory.close()
+
+
+def _blamed_for_crash(page: bytes | mmap.mmap) -> Source | None:
+    request, *handlers = (_SLOT.unpack_from(page, slot) for slot in _SLOTS_AT)
+    serial, first, second, third = max(request, *(each for each in handlers if not each[1] & ONLY_HANGS))
+    return (first, second, third) if serial else None
+
+
+def unfinished_handler(path: Path, pid: int | None = None) -> Source | None:
+    """Return a handler or background job that was running when a page's worker exited, if it had this pid."""
+    try:
+        page = path.read_bytes().ljust(_SIZE, b"\0")
+    except OSError:
+        return None
+    if pid not in (None, _OWNER.unpack_from(page, _OWNER_AT)[0]):
+        return None
+    sources = (_SLOT.unpack_from(page, slot)[1:] for slot in _SLOTS_AT[1:])
+    return next(filter(any, sources), None)
 
 
 def _checksum(grant: int, end: int) -> int:
@@ -229,13 +258,13 @@ def _is_alive(pid: int, started: int, kernel: bytes) -> bool:
 def read_crash(path: Path, group: int) -> WorkerCrash | None:
     """Return the crash recorded in a page; None if no request was running or its worker may be alive."""
     page = path.read_bytes().ljust(_SIZE, b"\0")
-    running, boot, connection, sequence = _SLOT.unpack_from(page, 0)
+    source = _blamed_for_crash(page)
     pid, started, kernel = _OWNER.unpack_from(page, _OWNER_AT)
-    if not running or not pid or _is_alive(pid, started, kernel):
+    if source is None or not pid or _is_alive(pid, started, kernel):
         return None
     owner = page[_OWNER_AT : _OWNER_AT + _OWNER.size]
     worker = int.from_bytes(blake2b(owner, digest_size=8).digest(), "big") >> 1
-    return WorkerCrash(group, (boot, connection, sequence), worker)
+    return WorkerCrash(group, source, worker)
 
 
 def _map(path: Path, flags: int) -> mmap.mmap:

@@ -63,6 +63,7 @@ class Exited(Struct, frozen=True):
     """The process has exited, or could not be started (pid 0). `reason` is a message for the operator.
 
     `restart_requested`: its exit status was RESTART_STATUS. `out_of_memory`: `reason` describes a shortage.
+    `in_handler`: it is a worker, and was running a plugin's handler.
     """
 
     name: str
@@ -71,6 +72,7 @@ class Exited(Struct, frozen=True):
     restart_requested: bool = False
     status: int = 0
     out_of_memory: bool = False
+    in_handler: bool = False
 
 
 class Replanned(Struct, frozen=True):

@@ -13,8 +13,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from connserver import system, telemetry
+from connserver.cluster.activity_page import activity_page_path, unfinished_handler
 from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_feature_level
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import (
@@ -378,6 +380,8 @@ class Supervisor:
         if isinstance(event, Exited) and (spec := self._tree.spec(name)).role == WORKER:
             limit_mb = self._configs.of(spec.node).limits.worker_memory_mb
             event = self._shortages.explain(event, spec.group, limit_mb)
+            page = activity_page_path(self._locations.node_dir(spec.node), spec.group)
+            event = replace(event, in_handler=unfinished_handler(page, event.pid) is not None)
         self._events.append(event)
         if self._busy:
             return

@@ -6,6 +6,8 @@
   processor time. A worker that starts slowly holds the others back only for a limited time.
 * After five crashes in a minute a process has failed. If it was ready before, it is tried again every
   30 s, because the cause can go away, such as a full disk.
+* A worker's crash in a plugin's handler does not count, and gets the shortest delay. The quarantine ends such
+  crashes, whereas a pause would take down the rest of the game and prevent a rollback.
 * A process can request a restart by its exit status. This is immediate and not a crash, unless it happens
   too often.
 * A worker that runs out of memory while it starts, or repeatedly later, has failed too. Each attempt loads
@@ -307,6 +309,8 @@ class ProcessTree:
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
             process.last_end = reason if event.out_of_memory else ""
             self._set_state(process, ProcessState.PENDING)
+        elif event.in_handler:
+            self._back_off(process, reason, now + BACKOFF_S.delay(1))
         else:
             self._count_crash(process, reason, now)
         if process.spec.role == FORK_SERVER:
@@ -354,8 +358,11 @@ class ProcessTree:
             self._set_state(process, ProcessState.FAILED)
             self._effects.append(LogNote(LEFT_DOWN, process.spec.name, process.reason))
             return
-        process.reason = reason
-        process.due = now + BACKOFF_S.delay(count)
+        self._back_off(process, reason, now + BACKOFF_S.delay(count))
+
+    def _back_off(self, process: _Process, reason: str, until: float) -> None:
+        process.reason = process.last_end = reason
+        process.due = until
         self._set_state(process, ProcessState.BACKOFF)
         self._effects.append(LogNote("process.died", process.spec.name, reason))
 

@@ -43,4 +43,5 @@ def _innermost_call(lines: list[str]) -> str:
         return ""
     heads = [at for at, line in enumerate(lines[:-1]) if line.endswith("(most recent call first):")]
     current = [at for at in heads if lines[at].startswith("Current thread")]
-    return lines[(current or heads)[-1] + 1] if heads else ""
+    # The frame of a native function has no line; see `partition.native.table`.
+    return lines[(current or heads)[-1] + 1].replace(", line 0 in ", " in ") if heads else ""

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
+from connserver.cluster.messages.routes import StatusRow
 from connserver.cluster.outage import with_detail
 from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.cluster.states import (
@@ -294,6 +295,27 @@ def _plugins(cluster: ClusterState) -> Iterable[Alert]:
     for name, row in _workers(cluster):
         yield from _worker_plugins(name, row)
     yield from library_alerts(_workers(cluster))
+    yield from _quarantines(row for _, row in _workers(cluster) if row.state == "serving")
+
+
+def _quarantines(primaries: Iterable[WorkerRecord]) -> Iterable[Alert]:
+    """Yield one alert for each handler, however many groups and callers it has crashed for."""
+    by_handler: dict[tuple[str, ...], dict[int, StatusRow]] = {}
+    for row in sorted(primaries, key=lambda row: row.group):
+        for item in row.quarantined:
+            handler = tuple(str(item.get(key) or "?") for key in ("method", "plugin", "version", "digest"))
+            by_handler.setdefault(handler, {}).setdefault(row.group, item)
+    for (method, plugin, version, digest), items in by_handler.items():
+        incident = items[min(items)].get("incident", "")
+        groups = f"group{'s' if len(items) > 1 else ''} {', '.join(map(str, items))}"
+        whom = "everybody" if any(item.get("everybody") for item in items.values()) else "some callers"
+        text = (
+            f"{method} of plugin {plugin} {version} crashed its worker and is quarantined in {groups}, for "
+            f"{whom}. See `cs-cluster logs --incident {incident}`. Reload a fix, or run `cs-cluster plugin "
+            f"rollback {plugin}`. To try the same code again, run `cs-cluster plugin unquarantine "
+            f"{incident}`. The crashing version is {version}, digest {digest[:8]}."
+        )
+        yield Alert("plugin-quarantined", f"plugin:{plugin}", text)
 
 
 def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
@@ -310,15 +332,6 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
             break  # the reason is the same for all of them
     if row.state != "serving":
         return
-    for item in row.quarantined:
-        incident = item.get("incident", "")
-        plugin_name = item.get("plugin") or "?"
-        text = (
-            f"{item.get('method', '?')} of plugin {plugin_name} {item.get('version', '')} crashed its worker "
-            f"and is quarantined in group {row.group}. See `cs-cluster logs --incident {incident}`. After "
-            f"fixing it, run `cs-cluster plugin unquarantine {incident}`."
-        )
-        yield Alert("plugin-quarantined", f"plugin:{plugin_name}", text)
     for item in row.failing:
         name, incident = item.get("plugin", "?"), item.get("incident", "")
         text = (
@@ -342,8 +355,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         yield Alert("calls-parked", f"group:{row.group}", text)
     if row.held_timers:
         text = (
-            f"Timers are overdue in group {row.group} because their method is quarantined or no attached "
-            "plugin defines it or their map. They fire as soon as both are available."
+            f"Timers are overdue in group {row.group} because no attached plugin defines their "
+            "method or their map. They fire as soon as both are available."
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
     yield from _transactions(row)

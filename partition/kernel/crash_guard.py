@@ -9,6 +9,9 @@ from typing import Protocol
 
 from connserver.errors import ClientError
 
+CRASHING_HANDLER = "crashing_handler"
+"""The `code` of a `quarantined` error that the handler's next attempt gets too, until it is safe to run."""
+
 
 class CrashGuard(Protocol):
     """`allows` checks whether a key may run. `enter` records the key that is now running (0 for none)."""

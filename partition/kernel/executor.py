@@ -468,6 +468,8 @@ class Executor:
         only with an incident, which shows that the handler has run. Otherwise the breaker's own refusals
         would keep it open.
         """
+        if error.error == "quarantined":
+            return  # it has not run, and the breaker would extend one player's quarantine to the others
         is_timeout = error.error == "timeout"
         if is_repeated and is_timeout:
             self.retries.pause(invocation.method.name)

@@ -1,4 +1,4 @@
-"""Counts the worker crashes during each request, outbox message, timer or other timed callback.
+"""Counts the worker crashes during each handler, request, outbox message or timed callback.
 
 The gossip process commits what was running when a worker crashed, and every replica counts it in a system
 object when it applies that entry. After QUARANTINE_THRESHOLD crashes, the source is quarantined. A crash that
@@ -68,6 +68,16 @@ class Suspect(Struct, frozen=True):
     def quarantined(self) -> bool:
         """Whether it must not run again."""
         return self.deaths >= QUARANTINE_THRESHOLD and self.source != NOT_A_CALL
+
+    @property
+    def code(self) -> int:
+        """For a handler, its `culprits.code_key`."""
+        return self.source[2]
+
+    @property
+    def is_recent(self) -> bool:
+        """False once its handler has proved to work. That resets `op`, as 0.8.0 refuses new fields."""
+        return self.op != 0
 
     def fields(self) -> dict[str, Any]:
         """The stored form."""
@@ -150,7 +160,16 @@ class Suspects:
 
     def __init__(self, store: Store) -> None:
         self._by_source = {suspect.source: suspect for suspect in _read(store.images(SUSPECT)).values()}
+        self._index()
+
+    def _index(self) -> None:
         self.any = bool(self._by_source)
+        self.by_code: dict[int, list[Suspect]] = {}
+        self.by_sender: dict[int, list[Suspect]] = {}
+        for suspect in self._by_source.values():
+            _, sender, code = suspect.source
+            self.by_code.setdefault(code, []).append(suspect)
+            self.by_sender.setdefault(sender, []).append(suspect)
 
     def get(self, boot: int, connection: int, sequence: int) -> Suspect | None:
         """The suspect with this source."""
@@ -177,26 +196,18 @@ class Suspects:
         counted = replace(counted, lives=(*counted.lives, death.worker)[-MAX_WORKERS:])
         known[counted.oid] = counted
         self._by_source = {suspect.source: suspect for suspect in known.values()}
-        self.any = True
+        self._index()
         objects.write(ObjectId(counted.oid), SUSPECT, counted.fields())
         return True
 
     def update(self, suspect: Suspect, objects: SystemObjects) -> None:
         """Store a changed suspect in this turn."""
         self._by_source[suspect.source] = suspect
+        self._index()
         objects.write(ObjectId(suspect.oid), SUSPECT, suspect.fields())
-
-    def release(self, incident: str, objects: SystemObjects) -> list[Suspect]:
-        """Delete what was quarantined under this incident, so that it may run again."""
-        released = [
-            suspect for suspect in self._by_source.values() if incident and suspect.incident == incident
-        ]
-        for suspect in released:
-            self.delete(suspect, objects)
-        return released
 
     def delete(self, suspect: Suspect, objects: SystemObjects) -> None:
         """Delete a suspect in this turn."""
         del self._by_source[suspect.source]
         objects.delete(ObjectId(suspect.oid), SUSPECT)
-        self.any = bool(self._by_source)
+        self._index()

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Final
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
@@ -38,7 +39,7 @@ MIN_PARKED_PERIOD_S: Final = 60.0
 """A repeating timer goes on while it is parked, but not more often than this."""
 ROUNDING_S: Final = 0.001
 """Retries count in world time. One that came just before its period would be followed by a second run."""
-UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument", "quarantined"})
+UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument"})
 """The errors with which a timer counts as `held`."""
 
 
@@ -69,7 +70,8 @@ class TimerRuns:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
             if is_payment(caller.action):
                 effect = replace(effect, is_paid=True)
-            self.timers.apply(effect, caller.ancestry)
+            origin = caller.player_tag if self.dispatcher.level >= FeatureLevel.DEPARTURES else 0
+            self.timers.apply(effect, caller.ancestry, origin)
             for listener in self.was_set.listeners:
                 listener(effect.oid, effect.name)
 
@@ -122,11 +124,12 @@ class TimerRuns:
         outcome = self.attempt(timer, invocation, failures)
         if outcome is None:
             return
+        caller = replace(SYSTEM_CALLER, origin=timer.origin)
         # Undo expects a timer to be consumed in the first transaction of its action.
         is_consumed = not outcome.is_restarted
         if is_consumed and outcome.effects and outcome.caller is None:
-            dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
-        self._outcomes.apply(outcome, SYSTEM_CALLER)
+            dispatcher.record_cause(outcome, caller, name)
+        self._outcomes.apply(outcome, caller)
         if outcome.error is None or timer.target not in dispatcher.store:
             return
         is_reported = dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
@@ -149,7 +152,7 @@ class TimerRuns:
         work = _DueTimer(timer.oid, self, timer, failures)
         self.timers.remove(timer)  # first, because the history shows it as the handler's change
         self._running = timer
-        invocation.caller = replace(invocation.caller, ancestry=timer.identity)
+        invocation.caller = replace(invocation.caller, ancestry=timer.identity, origin=timer.origin)
         if timer.is_paid:
             payment = new_payment(self._turn.now, self.dispatcher.random, is_silent=True)
             invocation.caller = replace(invocation.caller, action=payment)
@@ -187,7 +190,7 @@ class TimerRuns:
         self.timers.remove(timer)
         if timer.target in self.dispatcher.store:
             if timer.every_s:
-                self.timers.apply(self._next_run(timer))
+                self.timers.apply(self._next_run(timer), origin=timer.origin)
             if self.dispatcher.causes is not None:
                 self.dispatcher.causes.add(SYSTEM_CALLER, "call.abandon")
 
@@ -204,7 +207,7 @@ class TimerRuns:
 
     @property
     def held(self) -> int:
-        """How many timers are parked because their map or method is missing, changed or quarantined."""
+        """How many timers are parked because their map or method is missing or changed."""
         entries = self._outcomes.executor.retries.entries.values()
         return sum(
             type(each.work) is _DueTimer and each.failure.error.error in UNAVAILABLE for each in entries

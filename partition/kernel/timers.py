@@ -41,6 +41,7 @@ class Timer(Struct, frozen=True):
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
     `ancestry`: see `partition.kernel.handlers.ancestry`. It is 0 in timers from before feature level 10.
     `is_paid`: a payment has set it, so its run is a payment too, which an undo keeps.
+    `origin`: see `Caller.origin`. It is 0 in timers from before feature level 11.
     """
 
     oid: int
@@ -53,6 +54,7 @@ class Timer(Struct, frozen=True):
     in_period: bool = False
     ancestry: int = 0
     is_paid: bool = False
+    origin: int = 0
 
     @property
     def identity(self) -> int:
@@ -83,6 +85,8 @@ def _stored(timer: Timer) -> Message:
         stored["is_paid"] = True
     if timer.ancestry:
         stored["ancestry"] = timer.ancestry
+    if timer.origin:
+        stored["origin"] = timer.origin
     if timer.every_s:
         stored["every_s"] = timer.every_s
     return stored
@@ -185,6 +189,7 @@ class Timers:
                 in_period="in_period" in stored,
                 ancestry=stored.get("ancestry", 0),
                 is_paid="is_paid" in stored,
+                origin=stored.get("origin", 0),
             )
             self._index(timer)
             heapq.heappush(self._queue, (due, oid))
@@ -214,7 +219,7 @@ class Timers:
         self._read_partition(partition_of(target))
         return self._by_target.get(target, {})
 
-    def apply(self, change: SetTimer, ancestry: int = 0) -> None:
+    def apply(self, change: SetTimer, ancestry: int = 0, origin: int = 0) -> None:
         """Set, replace or cancel a timer. Without an `ancestry`, it begins one."""
         former = self._of(change.oid).get(change.name)
         if change.cancel:
@@ -232,10 +237,11 @@ class Timers:
             timer = replace(timer, is_paid=True)
         if former and _work_of(former) == _work_of(timer):
             ancestry = former.identity  # a game may set the same timer at each login
+            origin = former.origin
         if not ancestry:
             # IDs alone are not unique: another cluster assigns them too.
             ancestry = derive(oid, self._objects.turn.now)
-        self._put(replace(timer, ancestry=ancestry))
+        self._put(replace(timer, ancestry=ancestry, origin=origin))
 
     def _put(self, timer: Timer) -> None:
         self._objects.write(timer.oid, TIMER, _stored(timer))

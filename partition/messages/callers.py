@@ -5,6 +5,9 @@ from __future__ import annotations
 from connserver.protocol.records import Record, replace
 from partition.messages.payments import Payment
 
+PLAYER_TAGS = 4_294_967_291
+"""The largest prime of 32 bits."""
+
 
 class Caller(Record, kw_only=True, omit_defaults=True):
     """The session that caused a callback, with its user's ID, name and roles, and its client's build.
@@ -13,6 +16,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
     see `http_results`. `source` stands in for `user` in the history; see `Interceptor.with_source`.
     For `ancestry`, see `partition.kernel.handlers.ancestry`. Release 0.8.0 drops the `payment`.
+    `origin` is the `player_tag` of the caller that set the timer from which this work follows.
     """
 
     user: int
@@ -26,6 +30,12 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     build: int = 0
     ancestry: int = 0
     payment: Payment | None = None
+    origin: int = 0
+
+    @property
+    def player_tag(self) -> int:
+        """A short hash of the player who is blamed if this work crashes a worker, or 0."""
+        return self.user % PLAYER_TAGS or self.origin
 
     @property
     def sender(self) -> str:

@@ -11,12 +11,14 @@ import ctypes
 import os
 import platform
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import NATIVE_LIBRARY_BYTES
+from connserver.native import stacks
 from connserver.native.build import host_library
 from connserver.plugin.registry import Plugin
 from connserver.telemetry import get_logger
@@ -38,8 +40,7 @@ _loaded: list[LoadedLibrary] = []
 _bundled: set[str] = set()
 """The sonames of the dependencies that these libraries have bundled."""
 _keep_alive: list[Any] = []
-"""Objects that must outlive the libraries: the host, the copies in memory and the dependencies."""
-_open: Open | None = None
+"""Objects that must outlive the libraries: the copies in memory and the dependencies."""
 
 
 def load_library(manifest: Manifest) -> Plugin:
@@ -47,11 +48,13 @@ def load_library(manifest: Manifest) -> Plugin:
     path = manifest.folder / manifest.entry
     title = f"{manifest.name} {manifest.version} ({path})"
     try:
-        open_library = _host()
+        host, open_library = _host()
         data = _read(path)
         elf = read_elf(data, platform.machine())
         _refuse_collisions(elf, title, path.parent)
-        table = open_library(_copy(path.name, data), OPERATIONS)
+        copy = _copy(path.name, data)
+        stacks.register(host, copy, path)
+        table = open_library(copy, OPERATIONS)
     except ValueError as error:
         raise PluginLoadError(f"plugin {manifest.name}: {path}: {error}") from None
     except OSError as error:
@@ -61,15 +64,12 @@ def load_library(manifest: Manifest) -> Plugin:
     return make_plugin(table, path)
 
 
-def _host() -> Open:
-    """Return the host's function that opens a library. The first call compiles and loads the host."""
-    global _open
-    if _open is None:
-        host = ctypes.PyDLL(os.fspath(host_library()))
-        host.connserver_host.restype = ctypes.py_object
-        _keep_alive.append(host)
-        _open = host.connserver_host()
-    return _open
+@cache
+def _host() -> tuple[ctypes.PyDLL, Open]:
+    """Return the host and its function that opens a library. The first call compiles and loads it."""
+    host = ctypes.PyDLL(os.fspath(host_library()))
+    host.connserver_host.restype = ctypes.py_object
+    return host, host.connserver_host()
 
 
 def _read(path: Path) -> bytes:

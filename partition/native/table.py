@@ -51,6 +51,8 @@ CLIENT, INTERNAL, EVERY, ON_JOIN, ON_LEAVE, ON_EXPIRE = range(1, 7)  # types of 
 CREATE, RESULT = 1, 2  # flags of an internal method
 CLOSED = 1  # flag of a room
 NO_ARGUMENTS: Final = pack([])
+SAME_LINE: Final = b"\xe8\x00"
+"""An entry of CPython's location table: one instruction, without columns, on the line of the previous one."""
 
 TYPES: Final[dict[str, Any]] = {
     "text": str,
@@ -289,8 +291,7 @@ class _Method:
             raise ValueError(f"{self._name}: {error}") from None
         function.__annotations__ = annotations
         function.__name__ = function.__qualname__ = self._name
-        # tracebacks and load errors show these
-        function.__code__ = function.__code__.replace(co_filename=str(self._path), co_name=self._name)
+        _show_as_native(function, self._path, self._name)
         return function  # type: ignore[no-any-return]
 
     def _parameter(self, row: ArgumentRow) -> inspect.Parameter:
@@ -305,6 +306,15 @@ class _Method:
             default=_default(annotation, row[2], what) if row[3] else inspect.Parameter.empty,
             annotation=annotation,
         )
+
+
+def _show_as_native(function: Any, path: Path, name: str) -> None:
+    """Make tracebacks and load errors show a wrapper as a library's function, at line 0 for "unknown"."""
+    code = function.__code__
+    lines = SAME_LINE * (len(code.co_code) // 2)
+    function.__code__ = code.replace(
+        co_filename=str(path), co_name=name, co_firstlineno=0, co_linetable=lines
+    )
 
 
 def _result_fields(result: Result) -> dict[str, Any]:
@@ -355,5 +365,5 @@ def _add_migration(plugin: Plugin, row: MigrationRow, path: Path) -> None:
 
     if down not in (0, 1):
         raise ValueError(f"the migration of kind {kind}: `down` must be 0 or 1, not {down}")
-    migrate.__code__ = migrate.__code__.replace(co_filename=str(path), co_name=f"migrate {kind} to {to}")
+    _show_as_native(migrate, path, f"migrate {kind} to {to}")
     plugin.migrate(kind, to=to, down=bool(down))(migrate)

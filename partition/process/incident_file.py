@@ -44,8 +44,8 @@ class IncidentFile:
         text = "".join(traceback.format_exception(failure))
         return self.report(f"{what}\n{text}")
 
-    def report(self, text: str) -> str:
-        """Write a message under a new incident number, and return the number."""
-        incident = f"{self._node}-{secrets.token_hex(4)}"
+    def report(self, text: str, incident: str = "") -> str:
+        """Write a message under an incident number, by default a new one, and return the number."""
+        incident = incident or f"{self._node}-{secrets.token_hex(4)}"
         self.record(incident, text)
         return incident

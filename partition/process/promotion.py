@@ -113,9 +113,10 @@ class ActivePrimary(Struct, frozen=True):
 
     def use(self, new: LoadedPlugins) -> None:
         """Use these plugins from the next call on; PluginLoadError if they cannot read a stored object."""
+        self.primary.group.run_inputs()  # a crash in them belongs to the old code
+        self.quarantine.plugins_changed(_digests(new))
         self.primary.group.use(new.table)
         self.background.use(new.table.backgrounds)
-        self.quarantine.plugins_changed()
         self.deadline.limit_s = new.time_limits.shortest
         _watch_routes(self.primary.group, self.delivery)
 
@@ -123,6 +124,7 @@ class ActivePrimary(Struct, frozen=True):
         """Execute and send nothing more."""
         self.primary.stop()
         self.background.stop()
+        self.quarantine.stop()
         self.primary.group.worlds.zones.terrains.generation.thread.cancel()
         self.primary.group.store.reset_transients(None)
         self.delivery.close()
@@ -138,7 +140,12 @@ def promote(
     began = time.perf_counter()
     services.note.step()
     quarantine = Quarantine(
-        lambda: group, services.note, Suspects(backup.store), services.incidents.report, services.clock()
+        lambda: group,
+        services.note,
+        Suspects(backup.store),
+        services.incidents.report,
+        services.clock(),
+        _digests(services.plugins.current),
     )
     dispatcher = _dispatcher(services, backup, quarantine)
     dispatcher.level = role.level
@@ -227,6 +234,10 @@ def promote(
         purger=purger,
         workload=Workload(group, services.busy_clock),
     )
+
+
+def _digests(plugins: LoadedPlugins) -> dict[str, str]:
+    return {plugin.name: plugin.chosen.digest for plugin in plugins.plugin_set.plugins}
 
 
 def _process_pool(services: WorkerServices) -> ProcessPool:

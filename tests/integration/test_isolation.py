@@ -226,11 +226,11 @@ def test_background_work_that_holds_the_gil_is_quarantined_for_its_sender(cluste
     assert len(cluster.ask("plugin", "release", refused["incident"])["released"]) == 1
 
 
-def test_a_login_that_crashes_its_worker_is_refused(cluster: Cluster) -> None:
+def test_a_join_hook_that_crashes_its_worker_is_parked(cluster: Cluster) -> None:
     name = names_in_groups("user", "cursed", GROUPS)[0]
     with login(cluster.gateways[0], names_in_groups("user", "calm", GROUPS)[0]) as other:
-        with pytest.raises(AssertionError, match="quarantined"):
-            login(cluster.gateways[1], name)
+        login(cluster.gateways[1], name).close()
+        assert "quarantined" in cluster.cli("parked", "list", "--json").stdout
         other.good("harm.count")
     wait_for("a cluster in full", cluster.in_full, 30)
 

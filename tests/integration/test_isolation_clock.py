@@ -28,8 +28,8 @@ PLUGINS = ("snake", "cobra")
 
 TOLD = re.compile(
     r"(?P<method>\S+) of plugin (?P<plugin>\S+) (?P<version>\S+) crashed its worker and is quarantined in "
-    r"group (?P<group>\d+). See `cs-cluster logs --incident (?P<incident>\S+)`. "
-    r"After fixing it, run `cs-cluster plugin unquarantine (?P=incident)`."
+    r"group (?P<group>\d+), for some callers. See `cs-cluster logs --incident (?P<incident>\S+)`. .* "
+    r"run `cs-cluster plugin unquarantine (?P=incident)`. .*"
 )
 
 PYTHON = """

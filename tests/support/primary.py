@@ -170,7 +170,13 @@ class PrimaryHarness:
     """The primary of group 0 of `groups`; its state begins after op 10."""
 
     def __init__(
-        self, folder: Path, *, groups: int = 1, backup: Backup | None = None, plugin: Plugin = counting
+        self,
+        folder: Path,
+        *,
+        groups: int = 1,
+        backup: Backup | None = None,
+        plugin: Plugin = counting,
+        digests: dict[str, str] | None = None,
     ) -> None:
         self.loop, self.log, self.archive = Loop(), Log(), Archive()
         self.backup = backup or Backup(Store(), 0, 1, 10, self.archive)
@@ -181,7 +187,14 @@ class PrimaryHarness:
         self.has_lease = False
         self.note = ActivityWriter(folder / "w-0.running")
         suspects = Suspects(self.backup.store)
-        self.quarantine = Quarantine(lambda: self.group, self.note, suspects, lambda text: "n1-q1", 1000.0)
+        self.quarantine = Quarantine(
+            lambda: self.group,
+            self.note,
+            suspects,
+            lambda text, incident: incident or "n1-q1",
+            1000.0,
+            digests,
+        )
         dispatcher = Dispatcher(
             self.backup.store,
             assemble([plugin]),

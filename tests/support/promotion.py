@@ -19,6 +19,7 @@ from partition.kernel.handlers.deadline import TimeLimits
 from partition.objects.store import Store
 from partition.process.promotion import ActivePrimary, WorkerServices, promote
 from partition.serving.backup import Backup
+from partition.versions.plugin_set import PluginSet
 from tests.support.primary import GRANT, Archive, Log, Loop
 
 
@@ -64,9 +65,11 @@ class Promoted:
         incidents = SimpleNamespace(
             record=lambda number, text: self.incidents.append(text),
             report_exception=lambda what, failure: "",
-            report=lambda text: "",
+            report=lambda text, incident="": incident,
         )
-        plugins = SimpleNamespace(current=SimpleNamespace(table=table, time_limits=TimeLimits({}, 0.05)))
+        plugins = SimpleNamespace(
+            current=SimpleNamespace(plugin_set=PluginSet(), table=table, time_limits=TimeLimits({}, 0.05))
+        )
         services: Any = (
             self.loop,
             None,

@@ -150,7 +150,7 @@ export const Failures = () => html`
 const Release = ({ incident }) => {
   const ask = {
     title: "Release this method from quarantine?",
-    text: "The method was quarantined after crashing its worker twice. Fix and reload the plugin first.",
+    text: "The method was quarantined after crashing its worker repeatedly. Unless the cause is gone, it will crash again.",
     button: "Release",
   };
   const done = ({ released }) => `${listed(released.map(({ method }) => method))} can run again.`;

@@ -232,7 +232,8 @@ class HttpRequests:
         """Return what identifies a request, or the answer of `verify`. ClientError if it is rejected."""
         if route is None:
             return {"header": http_call.headers[KEY_HEADER]} if KEY_HEADER in http_call.headers else {}
-        selection = select(self._core, route.choose, sent)
+        with self._people.request_from(http_call.address):  # so that a crash counts against this client
+            selection = select(self._core, route.choose, sent)
         return sent.responses[0] if sent.responses else selection
 
     def _choose(

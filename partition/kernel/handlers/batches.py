@@ -81,6 +81,8 @@ class Batch(Struct, gc=False):
         final = self.end - 1
         checked = 0
         step = steps[index]
+        me = room.oid
+        partition = context.transaction.partition
         head = (room, context)
         self.raised = True
         while True:
@@ -88,7 +90,6 @@ class Batch(Struct, gc=False):
             if step.on_begin is not None:
                 # This step is the room's tick, rather than an input.
                 context.dt = step.dt
-                step.on_begin()
             function: Any = step.method.unbound
             if step.method.signature.decodes:
                 arguments, keywords = step.method.signature.decoded(step.arguments, step.keywords)
@@ -116,8 +117,8 @@ class Batch(Struct, gc=False):
             if now > self.until or elapsed_s > self.expensive_s:
                 break
             if step.on_begin is not None:
-                hang_guard.leave_callback()
-            elif hang_guard.enter_callback(step.method, step.caller) is not None:
+                step.on_begin()  # first, because a crash is blamed on what was noted last
+            if hang_guard.enter_callback(step.method, step.caller, me, partition) is not None:
                 break  # quarantined: it is refused when it begins a transaction of its own
             times[previous.name].observe(elapsed_s)
             context.started = now

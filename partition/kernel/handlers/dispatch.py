@@ -46,7 +46,7 @@ from partition.kernel.handlers.payments import SEED_BITS, PaymentDiffers, mark_p
 from partition.kernel.handlers.policies import TIMER
 from partition.kernel.handlers.targets import NOBODY, UndeclaredKind, open_target
 from partition.kernel.signals import Signal
-from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.callers import Caller
 from partition.messages.payments import Payment
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.schema.kinds import NAME, SYSTEM
@@ -194,12 +194,9 @@ class BaseDispatcher(ABC):
             refusal = self._admit(invocation)
             if refusal is not None:
                 return refusal
-        # A monster's `think` has no client to blame for a hang, and its tick has a crash guard already.
-        has_client = not policy.is_direct or caller is not SYSTEM_CALLER
-        if has_client:
-            quarantined = self._hang_guard.enter_callback(method, caller)
-            if quarantined is not None:
-                return Outcome(error=quarantined, failed=True)
+        quarantined = self._hang_guard.enter_callback(method, caller, me or 0, invocation.partition)
+        if quarantined is not None:
+            return Outcome(error=quarantined, failed=True)
         self.runs += 1
         if method.payment:
             caller = self._begin_payment(caller, method, now)
@@ -227,8 +224,7 @@ class BaseDispatcher(ABC):
             context.closed = True
             if context.participant is not None:
                 context.participant.close()
-            if has_client:
-                self._hang_guard.leave_callback()
+            self._hang_guard.leave_callback()
             ended = self.clock()
             elapsed_s = ended - context.started  # in a batch, only that of the last step
             if invocation.batch is not None:

@@ -1,4 +1,4 @@
-"""The interface through which callbacks and background jobs are attributed to the client that caused them.
+"""The interface through which a crash or hang is attributed to a handler, and to whoever caused its run.
 
 `partition.serving.quarantine` implements it.
 """
@@ -19,8 +19,8 @@ JobNote = Callable[[], AbstractContextManager[None]]
 class HangGuard:
     """The default implementation, which allows everything and records nothing."""
 
-    def enter_callback(self, method: Method, caller: Caller) -> ClientError | None:
-        """Note that a callback begins, or return the error if it is quarantined for this caller."""
+    def enter_callback(self, method: Method, caller: Caller, me: int, partition: int) -> ClientError | None:
+        """Note that a callback begins on `me` (0 for no object), or return the error if it is quarantined."""
         return None
 
     def leave_callback(self) -> None:

@@ -16,7 +16,7 @@ from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import Record, pack_record
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.crash_guard import CRASHING_HANDLER, CrashGuard, guarded
 from partition.kernel.handlers.effects import Call
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
@@ -131,7 +131,8 @@ class Work(Struct, eq=False):
 
     def needs_operator(self, failure: Failure) -> bool:
         """Whether it is too risky to repeat the parked work after each deployment."""
-        return failure.error.error == "quarantined" or failure.payment is not None
+        may_crash = failure.error.error == "quarantined" and failure.error.code != CRASHING_HANDLER
+        return may_crash or failure.payment is not None
 
     def describe(self, row: ParkedCall) -> ParkedCall:
         """Add its own details to its row in the list of parked calls."""

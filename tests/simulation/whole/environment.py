@@ -91,12 +91,12 @@ class Incidents:
         if not any(cause in text for cause in ("slipped", "MemoryError", INJECTED)):
             process.world.checkers.violation(f"an incident that no plugin made:\n{text}")
 
-    def report(self, text: str) -> str:
+    def report(self, text: str, incident: str = "") -> str:
         """Count a quarantine, which is expected because workers are killed regardless of what they run."""
         process = Process.current
         assert process is not None
         process.world.note(f"{process.name} incident {text.strip().splitlines()[0]}")
-        return "x"
+        return incident or "x"
 
     def report_exception(self, what: str, failure: BaseException) -> str:
         """Treat an exception like any other report."""

@@ -85,9 +85,9 @@ class Handlers(Feature):
             rule = f"incident: {re.sub(r'[0-9a-f]{16}|[0-9]+', 'N', cause)[:60]}"
             self.world.after(0, partial(require, False, rule, text))  # outside the worker
 
-    def report(self, text: str) -> str:
+    def report(self, text: str, incident: str = "") -> str:
         self.record("x", text)
-        return "x"
+        return incident or "x"
 
     def report_exception(self, what: str, failure: BaseException) -> str:
         return self.report(f"{what}\n{failure!r}")

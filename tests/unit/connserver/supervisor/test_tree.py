@@ -564,3 +564,12 @@ def test_workers_restart_while_storage_is_down(host: Host) -> None:
     host.fork(FORK_SERVER)
     assert "w0" in spawned(host.ready(FORK_SERVER))  # it does not wait for storage a second time
     assert next(row.endpoint for row in host.tree.records() if row.name == STORAGE) == ""
+
+
+def test_crashes_in_handlers_do_not_pause_a_worker(host: Host) -> None:
+    host.handle(Start())
+    host.start(FORK_SERVER, STORAGE, "g", "w0")
+    for _ in range(20):
+        host.handle(Exited("w0", host.pids["w0"], "SIGSEGV", in_handler=True))
+        assert spawned(host.wait(0.11)) == ["w0"]
+        host.start("w0")

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Reply, RoomObject, method
-from connserver.cluster.activity_page import ActivityReader, ActivityWriter, Source, WorkerCrash
+from connserver.cluster.activity_page import ONLY_HANGS, ActivityReader, ActivityWriter, Source, WorkerCrash
 from connserver.cluster.messages import RequestKind
 from connserver.plugin import Member
 from connserver.protocol.model import pack, unpack
 from partition.loading.assembly import assemble
-from partition.serving.culprits import ADDRESS_BLOCK_S, ADDRESS_HANGS
+from partition.serving.culprits import ADDRESS_BLOCK_S, SCOPE_CRASHES
 from tests.support.promotion import Promoted
 
 SCHOOL, HOME = "203.0.113.7", "198.51.100.9"
@@ -125,7 +125,7 @@ def test_a_fast_method_of_a_room_is_not_blocked_for_other_members(game: Game) ->
 
 
 def test_hangs_from_many_new_users_block_their_address_temporarily(game: Game) -> None:
-    for number in range(ADDRESS_HANGS):
+    for number in range(SCOPE_CRASHES):
         game.hang(f"guest-{number}", "game.think")
     assert game.call("guest-new", "game.think") == "quarantined"
     assert game.call("ann", "game.think", HOME) == ""
@@ -134,18 +134,18 @@ def test_hangs_from_many_new_users_block_their_address_temporarily(game: Game) -
 
 
 def test_loopback_is_never_blocked_because_it_may_be_a_proxy_for_everybody(game: Game) -> None:
-    for number in range(ADDRESS_HANGS):
+    for number in range(SCOPE_CRASHES):
         game.hang(f"guest-{number}", "game.think", "127.0.0.1")
     assert game.call("ann", "game.think", "127.0.0.1") == ""
 
 
-def test_a_hang_is_blamed_on_what_began_last_and_a_crash_on_the_request(tmp_path: Path) -> None:
+def test_a_hang_or_crash_is_blamed_on_what_began_last(tmp_path: Path) -> None:
     worker, gossip = ActivityWriter(tmp_path / "note"), ActivityReader(tmp_path / "note")
     with worker.job((1, 1, 1)):
         worker.enter(2, 2, 2)
         worker.enter_callback((3, 3, 3))
-        with worker.job((4, 4, 4)):
-            assert (gossip.hanging, gossip.source) == ((4, 4, 4), (2, 2, 2))
+        with worker.job((ONLY_HANGS, 4, 4)):
+            assert (gossip.hanging, gossip.source) == ((ONLY_HANGS, 4, 4), (3, 3, 3))
         assert gossip.hanging == (3, 3, 3)
         worker.leave_callback()
         worker.leave()

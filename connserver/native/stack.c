@@ -1,0 +1,34 @@
+/* Writes the native stack to a file when the process crashes; stacks.py reads it. Needs glibc. */
+#define _GNU_SOURCE
+#include <signal.h>
+#include <unistd.h>
+
+#ifdef __GLIBC__
+#include <execinfo.h>
+
+enum { MAX_FRAMES = 48, UNWIND_LIMIT_S = 1 };
+static int stack_file;
+static struct sigaction former[NSIG];
+
+static void on_crash(int number) {
+    void *frames[MAX_FRAMES];
+    sigaction(number, &former[number], NULL);
+    signal(SIGALRM, SIG_DFL); /* the unwinder can wait for a lock that the crashed code holds */
+    alarm(UNWIND_LIMIT_S);
+    int count = backtrace(frames, MAX_FRAMES);
+    /* After this handler, the signal's trampoline and the fault come return addresses, which can belong to
+     * the line after their call. */
+    for (int i = 3; i < count; i++) frames[i] = (char *)frames[i] - 1;
+    backtrace_symbols_fd(frames, count, stack_file);
+    raise(number); /* for Python's faulthandler */
+}
+
+__attribute__((visibility("default"))) void connserver_record_stack(int file) {
+    static const int fatal[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT};
+    struct sigaction action = {.sa_handler = on_crash, .sa_flags = SA_ONSTACK | SA_NODEFER};
+    void *frame;
+    backtrace(&frame, 1); /* the first call allocates, which a signal handler must not do */
+    stack_file = file;
+    for (size_t i = 0; i < sizeof fatal / sizeof *fatal; i++) sigaction(fatal[i], &action, &former[fatal[i]]);
+}
+#endif
