@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from connserver.admin.client import Admin
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.players import Player
 from tests.simulation.swarm.stored import Stored
@@ -58,8 +59,12 @@ class Feature:
     def __init__(self, run: Run) -> None:
         self.run = run
         self.world = run.world
-        self.admin = run.admin
         self.has_steps = self.is_in(run.plan.steps)
+
+    @property
+    def admin(self) -> Admin:
+        """A new client, because commands run concurrently, and each has its own stamp."""
+        return self.run.admin
 
     @classmethod
     def rates(cls) -> dict[str, float]:

@@ -10,6 +10,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import itemgetter
@@ -118,7 +119,7 @@ class Run:
         self.plan = world.plan
         self.scripts = Scripts(world)
         options = world.settings.options("", "n1", "")
-        self.admin = Admin(
+        self._admin = Admin(
             options.config,
             options.locations,
             Operator("operator", OPERATOR),
@@ -131,6 +132,11 @@ class Run:
         self._commands: dict[Step, Script] = {}
         self._features = {kind.__name__.lower(): kind(self) for kind in (*FEATURES, *RESTORE_FEATURES)}
         self._audited = list(self._features.values())
+
+    @property
+    def admin(self) -> Admin:
+        """A client for one command."""
+        return copy(self._admin)
 
     def feature(self, kind: type[FeatureT]) -> FeatureT:
         return self._features[kind.__name__.lower()]
