@@ -63,7 +63,6 @@ def test_a_rescue_restarts_a_machine_that_cannot_load_the_plugins_but_not_a_slow
         "try_status": status,
         "Admin": admin,
         "Locations": None,
-        "withdraw_if_unstarted": None,
     }
     for name, result in results.items():
         monkeypatch.setattr(steps, name, Mock(return_value=result))
