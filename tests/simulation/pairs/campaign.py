@@ -16,6 +16,7 @@ import sys
 
 from tests.simulation.pairs.cases import Case, Outcome
 from tests.simulation.pairs.enumeration import Enumeration, Matching, Standard
+from tests.simulation.pairs.mutations import MUTATIONS, planted
 
 COMMAND = "scripts/simulate --pairs"
 
@@ -26,7 +27,8 @@ def main() -> int:
         sys.exit(f"{COMMAND} needs fork(), which this system lacks; run it on Linux")
     if sys.flags.hash_randomization:  # the server iterates over sets of strings
         return subprocess.call([sys.executable, *sys.argv], env={**os.environ, "PYTHONHASHSEED": "0"})
-    return _run_all(options)
+    with planted(options.mutation):
+        return _run_all(options)
 
 
 def _parse_options() -> argparse.Namespace:
@@ -34,6 +36,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--pairs", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("selections", nargs="*", type=_pattern, metavar="CASE")
     parser.add_argument("--trace", action="store_true", help="print every event")
+    parser.add_argument("--mutation", choices=sorted(MUTATIONS), help="plant this bug")
     return parser.parse_intermixed_args()
 
 
@@ -59,7 +62,8 @@ def _run_all(options: argparse.Namespace) -> int:
             sys.exit(f"no case matches {selection.pattern}; put * in place of a part to see the names")
     print(f"{count} cases, {len(failed)} failed, {sum(os.times()[:4]):.0f} s of CPU")
     if failed:
-        print(f"Repeat: {COMMAND} {failed[0]} --trace")
+        command = f"{COMMAND} --mutation {options.mutation}" if options.mutation else COMMAND
+        print(f"Repeat: {command} {failed[0]} --trace")
     return 1 if failed else 0
 
 

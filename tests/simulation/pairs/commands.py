@@ -68,6 +68,11 @@ class Command:
         return self.state is State.SUCCEEDED
 
     @property
+    def is_interrupted(self) -> bool:
+        """Whether a fault has ended the command, which can leave its change open."""
+        return self.meets_fault and self.state in (State.KILLED, State.FAILED)
+
+    @property
     def denies_changes(self) -> bool:
         return UNCHANGED.removeprefix("; ") in str(self.error)
 

@@ -99,7 +99,7 @@ class Oracles:
     def _may_be_open(self, plugin: str) -> bool:
         """Whether a fault has stopped the last change of a plugin."""
         changes = self._changes_of(plugin)
-        return bool(changes) and changes[-1].meets_fault and not changes[-1].has_succeeded
+        return bool(changes) and changes[-1].is_interrupted
 
 
 def _is_settled(status: Status) -> bool:

@@ -4,79 +4,87 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from connserver.admin.plugins.change import TakenOver
+from connserver.admin.plugins.rollback_target import AmbiguousRollback
 from tests.simulation.pairs.cluster import Cluster
 from tests.simulation.pairs.commands import Command
 from tests.simulation.pairs.releases import GAME
 from tests.simulation.swarm.failures import require
 
 SAMPLE_INTERVAL_S = 0.004
+"""Shorter than any two switches are apart."""
 
 
-class Transition(NamedTuple):
-    """The first group has switched to `version`, while all ran `former`."""
-
-    at: float
-    former: str
-    version: str
+class Period(NamedTuple):
+    since: float
+    versions: set[str]
 
 
 def is_ambiguous(command: Command) -> bool:
-    return type(command.error).__name__ == "AmbiguousRollback"
+    return isinstance(command.error, AmbiguousRollback)
 
 
 class RollbackOracle:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        running = set(cluster.values(GAME).values())
-        newest = max(running)
-        self._transitions = [Transition(0.0, "0" if newest == "1" else "1", newest)]
-        self._watch(running)
+        self._history = [Period(0.0, {"0"}), Period(0.0, {"1"})]
+        self._watch()
 
-    def _watch(self, before: set[str]) -> None:
+    def _watch(self) -> None:
         world = self._cluster.world
-        running = set(self._cluster.values(GAME).values())
-        for version in running - before:
-            self._transitions += [Transition(world.now, former, version) for former in before]
-        world.after(SAMPLE_INTERVAL_S, lambda: self._watch(running))
+        versions = set(self._cluster.values(GAME).values())
+        if versions != self._history[-1].versions:
+            self._history.append(Period(world.now, versions))
+        world.after(SAMPLE_INTERVAL_S, self._watch)
 
     def check(self, rollback: Command, changes: list[Command]) -> None:
         """`changes` are all commands that change the game."""
-        others = [each for each in changes if each is not rollback and each.started_at < rollback.ended_at]
-        if is_ambiguous(rollback):
-            is_justified = any(self._is_pending(each, rollback.started_at) for each in others)
-            require(is_justified, "a rollback is called ambiguous without a pending reload")
-        elif rollback.has_succeeded:
-            targets = self._targets(rollback, others)
-            version = rollback.result.now
-            require(version in targets, "a rollback chooses the wrong version", version, sorted(targets))
+        unfinished = [each for each in changes if each is not rollback and _overlaps(each, rollback)]
+        pending = [each for each in unfinished if self._is_unswitched_reload(each, rollback.started_at)]
+        if rollback.has_succeeded:
+            target = self._target(rollback, unfinished)
+            require(
+                rollback.result.now == target, "a rollback chooses the wrong version", f"expected {target}"
+            )
+        elif is_ambiguous(rollback):
+            require(pending, "a rollback is called ambiguous without a pending reload")
+        elif isinstance(rollback.error, TakenOver):  # it would now have to go back two versions
+            has_switched = any(not self._is_unswitched_reload(each, rollback.ended_at) for each in pending)
+            require(has_switched, "a rollback is taken over without a later switch")
         else:
             require(rollback.meets_fault, "a rollback is refused")
 
-    def _is_pending(self, command: Command, at: float) -> bool:
-        """Whether this is a reload that had neither finished nor switched a group at that time."""
+    def _target(self, rollback: Command, unfinished: list[Command]) -> str:
+        started_at = rollback.started_at
+        for other in unfinished:
+            if other.known_at > started_at:
+                continue
+            if other.operation.is_rollback:
+                return self._previous(other.started_at)
+            return _last_common(self._history_until(started_at))
+        return self._previous(started_at)
+
+    def _previous(self, at: float) -> str:
+        return _last_common(self._history_until(at)[:-1])
+
+    def _is_unswitched_reload(self, command: Command, at: float) -> bool:
+        """Whether this is a reload of a version that no group was running at that time."""
         if command.operation.is_rollback:
             return False
-        was_stopped = command.meets_fault and not command.has_succeeded
-        if command.ended_at <= at and not was_stopped:
-            return False
-        version = command.operation.promise.value
-        return not any(each.version == version and each.at <= at for each in self._transitions)
+        return command.operation.promise.value not in self._history_until(at)[-1].versions
 
-    def _targets(self, rollback: Command, others: list[Command]) -> set[str]:
-        """Return the versions that a rollback may choose. There are several if commands overlap."""
-        started_at = rollback.started_at
-        targets = {self._transitions[0].former}
-        for other in others:
-            if other.operation.is_rollback:
-                # An unfinished rollback is continued, and only a finished one is reversed.
-                if not other.has_succeeded or other.ended_at > rollback.ended_at:
-                    continue
-                replaced = {self._transitions[0].version}
-            else:
-                version = other.operation.promise.value
-                replaced = {each.former for each in self._transitions if each.version == version}
-                if not replaced and not self._is_pending(other, started_at):
-                    continue
-            is_earlier = other.known_at <= started_at
-            targets = replaced if is_earlier else targets | replaced
-        return targets
+    def _history_until(self, at: float) -> list[Period]:
+        return [period for period in self._history if period.since <= at]
+
+
+def _last_common(history: list[Period]) -> str:
+    """Return the last version that all groups have run together."""
+    (version,) = next(period.versions for period in reversed(history) if len(period.versions) == 1)
+    return version
+
+
+def _overlaps(command: Command, rollback: Command) -> bool:
+    """Whether a command's change was unfinished at some time during a rollback."""
+    if command.started_at >= rollback.ended_at:
+        return False
+    return command.ended_at > rollback.started_at or command.is_interrupted

@@ -57,6 +57,7 @@ OPERATIONS = {
     "attach": Operation(lambda admin: attach_plugin(admin, addon_folder()), Sets(ADDON, "1")),
     "detach": Operation(lambda admin: detach_plugin(admin, ADDON), Sets(ADDON, ""), after="attach"),
     "secret": Operation(lambda admin: set_secret(admin, SECRET, value="new"), Sets(SECRET, "new")),
+    "other_secret": Operation(lambda admin: set_secret(admin, SECRET, value="other"), Sets(SECRET, "other")),
     "write": Operation(lambda admin: mark_purse(admin, MOVING_PURSE), Ensures("purse", _has_mark)),
     "split0": Operation(partial(_split, 0), Ensures(TOPOLOGY, _has_group), milestones=SPLIT_STEPS),
     "split1": Operation(partial(_split, 1), Ensures(TOPOLOGY, _has_group), milestones=SPLIT_STEPS),

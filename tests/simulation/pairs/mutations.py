@@ -1,0 +1,86 @@
+"""Bugs that the pairs must detect, each with a case that shows it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+from unittest.mock import patch
+
+from connserver.admin.plugins.rollback_target import RollbackChoice
+from connserver.cluster.admin_api.stamp import Stamp
+from connserver.cluster.plugin_changes import ChangeRecords
+from partition.process import plugin_commands
+from partition.serving.commands import operator_requests
+from partition.serving.primary import Primary
+from tests.simulation.swarm.cluster.environment import Patch
+
+_drain = Primary._drain
+_resume = Primary.resume
+
+
+class Mutation(NamedTuple):
+    """`symptom` is part of the failure's message."""
+
+    patches: list[Patch]
+    case: str
+    symptom: str
+
+
+def _skip(*arguments: object, **named: object) -> None:
+    pass
+
+
+def _resume_as_drained(primary: Primary) -> None:
+    was_drained = primary._drained
+    _resume(primary)
+    primary._drained = was_drained
+
+
+def _drain_again(primary: Primary) -> None:
+    """Let the next handoff work after `_resume_as_drained`, so that only a split is affected."""
+    primary._drained = False
+    _drain(primary)
+
+
+_GOSSIP_IGNORES_STAMPS = (Stamp, "require_current", _skip)
+
+MUTATIONS = {
+    "reload_misses_new_group": Mutation(
+        [_GOSSIP_IGNORES_STAMPS, (plugin_commands, "require_stamp", _skip)],
+        "reload/reload@0/split0",
+        "a payment arrives with a wrong amount",
+    ),
+    "write_to_former_group": Mutation(
+        [(operator_requests, "require_stamp", _skip), (operator_requests, "require_ownership", _skip)],
+        "write/call@0/split0/promote@0",
+        "XXX",
+    ),
+    "cancelled_handoff_blocks_split": Mutation(
+        [(Primary, "resume", _resume_as_drained), (Primary, "_drain", _drain_again)],
+        "handoff/failover@0/lagging_target",
+        "a command does not end",
+    ),
+    "secret_misses_new_group": Mutation(
+        [_GOSSIP_IGNORES_STAMPS, (operator_requests, "require_stamp", _skip)],
+        "secret/secret.set@1/split1",
+        "a group contradicts what the commands reported",
+    ),
+    "rollback_ignores_pending_reload": Mutation(
+        [(RollbackChoice, "cancel_unstarted_change", _skip)],
+        "reload/check@0/rollback",
+        "a rollback chooses the wrong version",
+    ),
+    "open_change_not_shown": Mutation(
+        [(ChangeRecords, "open", lambda records: [])], "reload/reload@1/kill", "the status does not say so"
+    ),
+}
+
+
+@contextmanager
+def planted(name: str | None) -> Iterator[None]:
+    with ExitStack() as stack:
+        if name is not None:
+            for each in MUTATIONS[name].patches:
+                stack.enter_context(patch.object(*each))
+        yield
