@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from connserver.admin.plugins import change
+from connserver.admin.plugins import rollout
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.ledger.merging import Merge
@@ -66,7 +66,7 @@ MUTATIONS = {
         (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"
     ),
     "matches_not_paused": Mutation((Pauses, "is_paused", lambda *_: False), "a clock runs"),
-    "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "PluginLoadError"),
+    "canary_not_announced": Mutation((rollout, "announce", lambda *_: None), "PluginLoadError"),
     "results_matched_by_shape": Mutation(
         (WorkScan, "_problems_of_results", _try_every_then), "a declared update is refused"
     ),

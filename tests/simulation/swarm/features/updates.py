@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import cycle
 from typing import Any
 
+from connserver.admin.operations import ignore
 from connserver.admin.plugins.change import GroupPlugin, WorkerUnavailable, running_plugins
+from connserver.admin.plugins.claims import withdraw_if_unstarted
 from connserver.admin.plugins.operations import reload_plugin, roll_back_plugin
+from connserver.admin.plugins.rollback_target import AmbiguousRollback
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, OutcomeUnknown, Retryable
 from tests.simulation.swarm.cluster.operator import NOT_RUNNING
 from tests.simulation.swarm.failures import Failure, require
@@ -43,6 +46,13 @@ OUTAGES = (
 )
 """How a change says that a fault has stopped it. Any other error counts as a refusal."""
 
+LAST_LINES = ("loading the new version", "announcing", "(1 of", "(2 of")
+"""A killed reload has shown a line of progress with one of these."""
+
+
+class Killed(BaseException):
+    """Ends a command without letting it clean up."""
+
 
 def _newest(plugins: list[GroupPlugin]) -> str:
     return max((plugin.version for plugin in plugins), key=lambda version: len(lineage(version)))
@@ -73,6 +83,18 @@ class Updates(Feature):
     def reload(self, turn: Turn) -> None:
         with self._alone():
             self._advance(turn, "all")
+
+    @action(0.6, blocks=True)
+    def killed_reload(self, turn: Turn) -> None:
+        last_line = turn.pick(LAST_LINES)
+
+        def show(line: str) -> None:
+            if last_line in line:
+                self.world.coverage["reloads_killed"] += 1
+                raise Killed
+
+        with self._alone(), suppress(Killed):
+            self._advance(turn, "all", show)
 
     @action(0.8, blocks=True)
     def canary(self, turn: Turn) -> None:
@@ -125,7 +147,7 @@ class Updates(Feature):
         for twin in twins:
             player.ask("twin.write", twin=twin)
 
-    def _advance(self, turn: Turn, groups: str) -> None:
+    def _advance(self, turn: Turn, groups: str, show: Callable[[str], None] = ignore) -> None:
         """Continue a canary, or else begin the next version."""
         running = self._running()
         newest = _newest(running)
@@ -135,11 +157,13 @@ class Updates(Feature):
         elif newest == ONE_WAY:  # leaving out a group would need consent again
             self._deploy(turn.player, ONE_WAY)
         else:
-            self._deploy(turn.player, turn.pick(versions), groups)
+            self._deploy(turn.player, turn.pick(versions), groups, show)
 
-    def _deploy(self, player: Player, version: str, groups: str = "all") -> None:
+    def _deploy(
+        self, player: Player, version: str, groups: str = "all", show: Callable[[str], None] = ignore
+    ) -> None:
         with self._accepted(player, f"reload {version} in {groups}"):
-            reload_plugin(self.admin, PLUGIN, str(folder_of(version)), groups)
+            reload_plugin(self.admin, PLUGIN, str(folder_of(version)), groups, show=show)
 
     def _roll_back(self, player: Player) -> None:
         """End a canary, or else return to the previous version, which after a rollback is the newer one."""
@@ -180,6 +204,9 @@ class Updates(Feature):
             yield
         except (Retryable, OutcomeUnknown, WorkerUnavailable):
             raise
+        except AmbiguousRollback as error:
+            require("was cancelled before" in str(error), "a declared update is refused", change, error)
+            raise
         except ClusterError as error:
             require(
                 any(text in str(error) for text in OUTAGES), "a declared update is refused", change, error
@@ -189,7 +216,10 @@ class Updates(Feature):
         self._write(player, [*ACTIVE, next(self._occasional)])
 
     def repair(self) -> None:
-        if self.has_steps and _is_mixed(running := self._running()):
+        if not self.has_steps:
+            return
+        withdraw_if_unstarted(self.admin, PLUGIN)
+        if _is_mixed(running := self._running()):
             self._deploy(self.run.players[0], _newest(running))
 
     def check_settled(self, stored: Stored) -> None:
