@@ -18,11 +18,9 @@ from connserver.cluster.messages import AdminReply
 from connserver.errors import ClusterError
 from tests.simulation.pairs.cluster import Cluster
 from tests.simulation.pairs.releases import GAME, PAY_INTERVAL_S
+from tests.simulation.pairs.routes import LaggingRoutes
 from tests.simulation.pairs.table import OPERATIONS
 from tests.simulation.swarm.cluster.operator import OperatorConnection
-
-ROUTES_LAG_S = 0.3
-"""How long a command still gets the former routes after a split, as from a node that hears of it late."""
 
 _thread = local()
 
@@ -53,8 +51,6 @@ class Command:
         self.on_next_reply: Callable[[], None] | None = None
         self._cluster = cluster
         self._hold_at = hold_at
-        self._routes: AdminReply | None = None
-        self._routes_lag_until = 0.0
 
     def __str__(self) -> str:
         return f"{self.name} {self.state.value}" + (f" ({self.error})" if self.error else "")
@@ -94,9 +90,6 @@ class Command:
         """Never continue, so that no handler of an exception cleans up, as after SIGKILL."""
         self._end(State.KILLED)
 
-    def delay_routes(self) -> None:
-        self._routes_lag_until = self._cluster.world.now + ROUTES_LAG_S
-
     def reach(self, action: str, group: int) -> None:
         step = f"{action}@{group}"
         if step in self.steps or self.state is not State.RUNNING:
@@ -113,12 +106,7 @@ class Command:
             self.reach(action, arguments.get("group", 0))
             self._wait_while_stopped()
             return self._take_step(send)
-        reply = send()
-        if request != "routes":
-            return reply
-        if self._routes is None or self._cluster.world.now >= self._routes_lag_until:
-            self._routes = reply
-        return self._routes
+        return send()
 
     def _take_step(self, send: Callable[[], AdminReply]) -> AdminReply:
         cluster = self._cluster
@@ -157,10 +145,15 @@ def _action_of(request: str, arguments: dict[str, Any]) -> str:
 class SteppingConnection(OperatorConnection):
     """Passes requests through the command that makes them, whichever `Admin` that uses."""
 
+    def __init__(self, cluster: Cluster, routes: LaggingRoutes) -> None:
+        super().__init__(cluster.world, cluster.scripts)
+        self._routes = routes
+
     def exchange(self, command: str, arguments: dict[str, Any], timeout_s: float) -> AdminReply:
         def send() -> AdminReply:
             return OperatorConnection.exchange(self, command, arguments, timeout_s)
 
         if not hasattr(_thread, "command"):  # an oracle or a fault
             return send()
-        return _thread.command.exchange(command, arguments, send)
+        reply = _thread.command.exchange(command, arguments, send)
+        return self._routes.as_known(reply) if command == "routes" else reply

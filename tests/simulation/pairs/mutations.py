@@ -8,7 +8,6 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from connserver.admin.plugins.rollback_target import RollbackChoice
-from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.plugin_changes import ChangeRecords
 from partition.process import plugin_commands
 from partition.serving.commands import operator_requests
@@ -43,18 +42,16 @@ def _drain_again(primary: Primary) -> None:
     _drain(primary)
 
 
-_GOSSIP_IGNORES_STAMPS = (Stamp, "require_current", _skip)
-
 MUTATIONS = {
     "reload_misses_new_group": Mutation(
-        [_GOSSIP_IGNORES_STAMPS, (plugin_commands, "require_stamp", _skip)],
-        "reload/reload@0/split0",
+        [(plugin_commands, "require_stamp", _skip)],
+        "reload/reload@0/split0/promote@0",
         "a payment arrives with a wrong amount",
     ),
     "write_to_former_group": Mutation(
         [(operator_requests, "require_stamp", _skip), (operator_requests, "require_ownership", _skip)],
         "write/call@0/split0/promote@0",
-        "XXX",
+        "is not the committed state",
     ),
     "cancelled_handoff_blocks_split": Mutation(
         [(Primary, "resume", _resume_as_drained), (Primary, "_drain", _drain_again)],
@@ -62,8 +59,8 @@ MUTATIONS = {
         "a command does not end",
     ),
     "secret_misses_new_group": Mutation(
-        [_GOSSIP_IGNORES_STAMPS, (operator_requests, "require_stamp", _skip)],
-        "secret/secret.set@1/split1",
+        [(operator_requests, "require_stamp", _skip)],
+        "secret/secret.set@1/split1/promote@1",
         "a group contradicts what the commands reported",
     ),
     "rollback_ignores_pending_reload": Mutation(

@@ -18,6 +18,7 @@ from tests.simulation.pairs.faults import FAULTS, REPEAT, Fault
 from tests.simulation.pairs.oracles import Oracles
 from tests.simulation.pairs.releases import GAME
 from tests.simulation.pairs.rollbacks import is_ambiguous
+from tests.simulation.pairs.routes import LaggingRoutes
 from tests.simulation.pairs.table import OPERATIONS
 from tests.simulation.swarm.failures import Failure, require
 from tests.simulation.whole.processes import Process
@@ -55,10 +56,13 @@ class Run:
         self._oracles = Oracles(cluster, self.commands)
 
     def execute(self) -> None:
-        connection = SteppingConnection(self._cluster.world, self._scripts)
+        routes = LaggingRoutes(self._cluster.world)
+        connection = SteppingConnection(self._cluster, routes)
         milestones = {each for operation in OPERATIONS.values() for each in operation.milestones}
         with ExitStack() as stack:
             stack.enter_context(patch.object(client, "_Connection", lambda *_: connection))
+            for each in routes.patches():
+                stack.enter_context(patch.object(*each))
             for owner, name in milestones:
                 stack.enter_context(patch.object(owner, name, self._observed(owner, name)))
             self._cluster.run(self._direct)
@@ -71,8 +75,6 @@ class Run:
             for command in self.commands:
                 if (owner, name) in command.operation.milestones:
                     command.reach(name.lstrip("_"), group)
-                elif name == "_split_now":
-                    command.delay_routes()
             return method(*arguments, **named)
 
         return observed

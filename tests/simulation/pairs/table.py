@@ -36,7 +36,8 @@ def _split(group: int, admin: Admin) -> Split:
 
 
 def _has_mark(cluster: Cluster, marks: int) -> bool:
-    return cluster.purses()[MOVING_PURSE]["marks"] >= marks
+    """The purse was created with one mark, so a count of 1 comes from a copy in the wrong group."""
+    return 1 < marks <= cluster.purses()[MOVING_PURSE]["marks"]
 
 
 def _has_group(cluster: Cluster, split: Split) -> bool:
