@@ -54,6 +54,8 @@ if TYPE_CHECKING:
 class Page(bytearray):
     """Shared memory, found by its path."""
 
+    closed = False
+
     def size(self) -> int:
         return len(self)
 
