@@ -165,7 +165,13 @@ def _check_in_workers(game: GameDirectory, config: ClusterConfig) -> None:
         for each in plugin_changes(config, game.path, *read_plugins(config)):
             if each.action in ("reload", "rollback"):
                 package = pack_folder(each.folder) if each.action == "reload" else None
-                change = Change(action=each.action, name=each.name, package=package, folder=str(each.folder))
+                change = Change(
+                    action=each.action,
+                    name=each.name,
+                    package=package,
+                    folder=str(each.folder),
+                    allow_harm=game.manifest.allow_harm,
+                )
                 _require_consent(game, roll_out(admin, change, each.groups, dry_run=True).risks)
 
 

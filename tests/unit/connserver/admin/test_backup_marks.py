@@ -72,6 +72,8 @@ def test_marks_are_found_by_action_label_and_name():
         ("deploy, reload game, deploy, reload game", "deploy", 2),
         ("deploy, reload game, deploy, reload game", "reload game", 3),
         ("deploy, restore, reload game", "update", 2),
+        ("deploy, reload game, reload chat", "update", 0),
+        ("deploy, reload game, reload game", "update", 2),
     ],
 )
 def test_a_script_gets_the_latest_ordinary_update(text, before, index):
@@ -87,8 +89,6 @@ def test_a_script_gets_the_latest_ordinary_update(text, before, index):
         ("reload game a>b, deploy game b>a chat x>y", "deploy"),
         ("attach game >a, detach game a>", "update"),
         ("reload game a>b, reload chat x>y, deploy game a>b", "update"),
-        ("deploy, reload game, reload chat", "update"),
-        ("reload game, reload chat, reload game", "reload"),
     ],
 )
 def test_a_repair_or_the_middle_of_an_update_is_refused_with_the_names_to_pass(text, before):
@@ -98,6 +98,14 @@ def test_a_repair_or_the_middle_of_an_update_is_refused_with_the_names_to_pass(t
     for mark in found:
         assert mark_name(mark) in str(refusal.value)
         assert find_mark(found, mark_name(mark), NOW, can_ask=True) == mark
+
+
+@pytest.mark.parametrize("text", ["deploy, reload game", "reload game, reload chat, reload game"])
+def test_only_a_terminal_is_asked_about_the_marks_of_the_previous_release(text):
+    found = history(text, gap_s=2 * DAY_S)
+    assert find_mark(found, "update", NOW) == found[-1]
+    with pytest.raises(AmbiguousMark, match="does not record its code"):
+        find_mark(found, "update", NOW, can_ask=True)
 
 
 def test_a_mark_from_a_clock_that_was_ahead_is_not_taken_for_the_latest():
