@@ -13,8 +13,10 @@ static struct sigaction former[NSIG];
 static void on_crash(int number) {
     void *frames[MAX_FRAMES];
     sigaction(number, &former[number], NULL);
-    signal(SIGALRM, SIG_DFL); /* the unwinder can wait for a lock that the crashed code holds */
+    /* The unwinder can wait for a lock that the crashed code holds. The alarm is set first, because it replaces
+     * that of the handler's time limit, which would end the process too soon. */
     alarm(UNWIND_LIMIT_S);
+    signal(SIGALRM, SIG_DFL);
     int count = backtrace(frames, MAX_FRAMES);
     /* After this handler, the signal's trampoline and the fault come return addresses, which can belong to
      * the line after their call. */
