@@ -62,12 +62,23 @@ class InvisibleField(Struct, frozen=True):
         successor = self.successor or "NEW NAME"
         added = f" New beside it: {', '.join(self.new_fields)}." if self.new_fields else ""
         cost = ". Until then, each write to such an object is slower" if "." in self.field else ""
+        how = f"declare the kind with schema={to}"
+        if self.schema > 1:  # this is shown both before and after the switch
+            how = f"extend the migration to={self.schema} if that is not deployed yet; otherwise {how}"
         return (
             f"kind {self.kind}: {self.field} is no longer declared, and is now invisible. It stays "
-            f"stored{where}, and reappears when you declare it again.{added} To rename it, declare the kind "
-            f'with schema={to}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
+            f"stored{where}, and reappears when you declare it again.{added} {advise_on_move(self.field)}. "
+            f'To rename it, {how}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
             f'"{successor}"}}). To delete it, write dropped=["{self.field}"] instead{cost}'
         )
+
+
+def advise_on_move(path: str) -> str:
+    """Say how a stored value gets into another record, which no declaration can do."""
+    return (
+        f'To move it elsewhere, take it with pop("{path.rpartition(".")[2]}") in a migration function of the '
+        "kind, and put it back in one with down=True"
+    )
 
 
 def merged(fields: Iterable[InvisibleField]) -> list[InvisibleField]:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from connserver.plugin.declarations import MigrationDeclaration
+from connserver.plugin.invisible_fields import advise_on_move
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.type_migrations import Conversions, Convert
 from connserver.protocol.objects import Object
@@ -87,7 +88,8 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
     for path, name in renamed.items():
         if "." in name or name == path.rpartition(".")[2]:
             source.refuse(
-                f"migrate: `renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not {name!r}"
+                f"migrate: `renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not "
+                f"{name!r}. {advise_on_move(path)}"
             )
     paths = list(renamed)
     for position, (path, name) in enumerate(renamed.items()):

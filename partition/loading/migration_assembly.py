@@ -10,6 +10,7 @@ from zlib import crc32
 from msgspec.structs import force_setattr
 
 from connserver.plugin.imports.packages import preferring
+from connserver.plugin.invisible_fields import advise_on_move
 from connserver.plugin.registry import Plugin
 from connserver.plugin.type_migrations import TypeMigration
 from connserver.protocol.annotations import Member, Record, Type, read_annotation
@@ -115,10 +116,10 @@ def _check_names(migration: TypeMigration, declared: dict[str, str], former: dic
     current_name_of = former | declared  # a later migration may have renamed this one's new name again
     for new in (*migration.renamed.values(), *migration.converted):
         if new not in current_name_of:
-            migration.source.refuse(
-                f"migrate: {migration.name} has no {new!r}; check the spelling, and in `renamed`, write the "
-                "old name first"
-            )
+            remedy = "check the spelling, and in `renamed`, write the old name first"
+            if "." in str(new):
+                remedy = f"a name cannot be a path. {advise_on_move('OLD NAME')}"
+            migration.source.refuse(f"migrate: {migration.name} has no {new!r}; {remedy}")
     for old in (*migration.renamed, *migration.dropped):
         if old not in declared:
             continue

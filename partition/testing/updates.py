@@ -17,6 +17,8 @@ from partition.versions.compatibility.declarations import Declarations, declarat
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.fixed_options import FixedOptions
 from partition.versions.compatibility.kept_speeds import speed_warnings
+from partition.versions.compatibility.objects import DELETES_VALUES
+from partition.versions.compatibility.round_trips import missing_migration
 from partition.versions.compatibility.scan import Scan, ScanResult
 from partition.versions.compatibility.stored_data import stored_data
 from partition.versions.compatibility.values import GroupValues
@@ -48,7 +50,8 @@ class Update:
             for kind, by_schema in data.counts.items():
                 counts[kind].update(by_schema)
         old = declarations_of(running)
-        self.notes: list[str] = []
+        missing = filter(None, (missing_migration(running, new, name) for name in new.plugins))
+        self.notes = [f"A rollback will be refused, because {each}." for each in missing]
         """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
         if remembered:
@@ -87,8 +90,9 @@ class Update:
             if self._is_rollback:
                 harms.append(ROLLBACK_ADVICE)
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        self.notes = [
+        self.notes += [
             *(str(with_names(each, stores)) for each in result.impacts if not each.harms),
+            *(str(each) for each in result.dropped if DELETES_VALUES in each.text),
             *result.warnings,
         ]
         hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]

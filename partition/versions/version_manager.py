@@ -45,7 +45,6 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.package import pack
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import convert
-from partition.declared.plugin_table import PluginTable
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
@@ -53,6 +52,7 @@ from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions import dry_run
 from partition.versions.compatibility.declarations import Declarations, declarations_of
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
+from partition.versions.compatibility.round_trips import missing_migration
 from partition.versions.compatibility.sampling import Depth
 from partition.versions.compatibility.scan import Item, ScanResult, Scope
 from partition.versions.compatibility.stored_data import StoredData, stored_data
@@ -546,15 +546,3 @@ def _describe(plugin: AttachedPlugin, state: str) -> dict[str, Any]:
         "previous_digest": previous.digest if previous else "",
         "folder": plugin.chosen.folder,
     }
-
-
-def missing_migration(old: PluginTable, new: PluginTable, name: str) -> str:
-    """Return the missing down migration that prevents a rollback of this reload, or ""."""
-    for kind in old.kinds.by_name.values():
-        newer = new.kinds.by_name.get(kind.name)
-        if kind.plugin != name or newer is None:
-            continue
-        for to in range(newer.schema - 1, kind.schema - 1, -1):
-            if to not in newer.down and to not in kind.down:
-                return f"@plugin.migrate({kind.name!r}, to={to}, down=True) is missing"
-    return ""

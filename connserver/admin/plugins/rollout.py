@@ -334,6 +334,8 @@ def _risks_to_approve(
         return Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
     if change.package is not None:
         risks = dataclasses.replace(risks, doubts=doubts_of(plans.values(), impacts))
+    else:  # a rollback is meant to hide the newer version's fields, but not to delete its values
+        risks = dataclasses.replace(risks, doubts=doubts_of((), impacts))
     return dataclasses.replace(risks, is_rollback=change.action == "rollback")
 
 

@@ -193,7 +193,7 @@ def _union(options: tuple[Type, ...], inners: list[Translate | None]) -> Transla
         only = next(filter(None, inners))
         return lambda value: None if (result := only(value)) is DROPPED else result
     if_dropped = None if is_optional else DROPPED
-    measures = [*map(_misfit, options)]
+    measures = [*map(misfit_of, options)]
 
     def translate(value: Any) -> Any:
         best = value
@@ -220,7 +220,7 @@ def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Tran
     the last one, or none. An *attempt* is such a tail of the steps, and the first whose result fits is used.
     A step that renames is in every attempt, because the old key shows that it is still due.
     """
-    misfit = _misfit(type_)
+    misfit = misfit_of(type_)
     shortest_first = dict.fromkeys(
         tuple(step for at, step in enumerate(steps) if at >= first or step.old != step.new)
         for first in reversed(range(len(steps) + 1))
@@ -260,7 +260,7 @@ def _round_trips(step: Step, value: Any) -> bool:
     return False
 
 
-def _misfit(type_: Type) -> Callable[[Any], float]:
+def misfit_of(type_: Type) -> Callable[[Any], float]:
     """Return a function that counts a value's invisible members; infinity if it does not have this type."""
     compiled = compile_type(type_, takes_ids=True)
     violations = violations_of(type_)

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from connserver.plugin.invisible_fields import advise_on_move
 from connserver.protocol.plain_values import plain_set
+from partition.kernel.handlers.arguments import RESULT
 from partition.versions.compatibility.declarations import GAME_CODE
 from partition.versions.compatibility.differences import SILENT, Difference, Effect, Place
 from partition.versions.compatibility.scalars import (
@@ -24,6 +26,9 @@ from partition.versions.compatibility.scalars import (
 from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted, values_at
 
 _SEQUENCES: Final = {"list", "set", "tuple"}
+_KEEP_HANDLER: Final = (
+    "keep the former handler until its work has run, and deploy a second one before its use"
+)
 
 
 class ShapeComparer:
@@ -42,6 +47,10 @@ class ShapeComparer:
         yield from compare_limits(old, new, place)
         if old.form != new.form and old.has_migrations:
             yield Difference(Effect.MIGRATES, place, f"{place} may lose the migrations of {old}")
+        if old.name and old.name != new.name and _migrates_members(old, new):
+            change = f"{old} is renamed to {new} in the update that migrates it"
+            remedy = f"keep the name {old}, also in plugin.migrate, and rename it in a later update"
+            yield Difference(Effect.STRANDS, place, change, remedy)
         if forms <= {"choice", "flags"}:
             yield from compare_members(old, new, place, self._retired or {})
         if forms == {"record"}:
@@ -148,6 +157,8 @@ class ShapeComparer:
         yield from self._old_keys(old, new, added, place)
         yield from _newly_required(new, filled, place)
         yield from self._returning(old, new, place)
+        if not self._is_kind:
+            yield from _no_longer_given(old, new, place, has_added=bool(added))
         is_inside_argument = not self._is_kind and bool(place.old)
         if added and is_inside_argument:
             yield from self._possible_renames(new, place)
@@ -227,6 +238,7 @@ class ShapeComparer:
             new=(*place.new, new.name),
             member=new.name,
             is_converted=place.is_converted or has_new_conversion,
+            has_default=bool(new.default),
         )
         has_retyped_conversion = bool(new.conversions) and old.shape != new.shape
         converted = old if has_new_conversion and key == old.name else None
@@ -285,6 +297,8 @@ class ShapeComparer:
             change += f" while {', '.join(added)} {'is' if len(added) == 1 else 'are'} new"
         # A stored value that equals the default is no loss if each possible new name has that default too.
         keeps_default = all(added[each].default == slot.default for each in receivers or added)
+        if not (self._is_kind or place.old or added):
+            keeps_default = False  # work stores only the arguments that it was given
         yield Difference(
             Effect.LOSES if receivers else Effect.HIDES,
             place,
@@ -305,9 +319,10 @@ class ShapeComparer:
     def _advise_on_removal(self, slot: Slot, added: Mapping[str, Slot], new_name: str, place: Place) -> str:
         """Only the author knows whether a member has moved, has a new name, or is no longer wanted."""
         has_new_step = self._is_kind and place.is_converted
-        advice = ["keep it declared"]
-        if has_new_step:
-            advice.append(f'If a migration function moves it, let that take it with pop("{slot.name}")')
+        if self._is_kind:
+            advice = ["keep it declared if the game still uses it there", advise_on_move(slot.name)]
+        else:
+            advice = ["keep it declared", f"To merge or split arguments, {_KEEP_HANDLER}"]
         if added:
             options = f'renamed={{"{slot.name}": "{new_name or "NEW NAME"}"}}'
             if new_name and added[new_name].shape.classes.isdisjoint(slot.shape.classes):
@@ -336,6 +351,14 @@ def _overlap(first: Shape, second: Shape) -> bool:
 
 def _item_at(sequence: Shape, position: int) -> Shape:
     return sequence.items[position] if sequence.form == "tuple" else sequence.items[0]
+
+
+def _migrates_members(old: Shape, new: Shape) -> bool:
+    """Whether a new migration renames or converts a member of a record or an enum."""
+    slots = [(slot, new.slots[key]) for key, slot in old.declared.items() if key in new.slots]
+    if any(now.name and (now.name, now.conversions) != (was.name, was.conversions) for was, now in slots):
+        return True
+    return any(map(new.former.get, old.members))
 
 
 def _may_rewrite(old: Shape, new: Shape) -> bool:
@@ -442,6 +465,16 @@ def _without_way_back(old: Slot, new: Slot, place: Place) -> Iterator[Difference
     else:
         return  # the old version can do without the dropped member
     yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
+
+
+def _no_longer_given(old: Shape, new: Shape, place: Place, *, has_added: bool) -> Iterator[Difference]:
+    """Yield the required arguments that new work lacks. A new default counts only beside a new argument."""
+    for key, was in old.declared.items():
+        now = new.slots.get(key, Slot("", ANY, is_one_way=True))
+        is_omitted = (has_added and not now.is_required) if now.name else now.is_one_way
+        if is_omitted and was.is_required and key != RESULT:
+            remedy = f'{_KEEP_HANDLER}. If one value suits all work, write dropped={{"{key}": VALUE}}'
+            yield Difference(Effect.STRANDS, place, f"New work can lack the required {old}.{key}", remedy)
 
 
 def _newly_required(new: Shape, filled: Mapping[str, Slot], place: Place) -> Iterator[Difference]:

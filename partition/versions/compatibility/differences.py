@@ -36,11 +36,14 @@ class Effect(Enum):
     """It renames a member, which is lost if the new name has a value too."""
     ONE_WAY = auto()
     """It migrates them, but the old version cannot read the result."""
+    STRANDS = auto()
+    """It writes them in a form that a rollback cannot take back, which is easy to overlook."""
 
 
 SILENT: Final = (Effect.MISREADS, Effect.LOSES)
 HARMFUL: Final = (*SILENT, Effect.UNLISTED, Effect.REJECTS, Effect.LIMITS)
 """The effects of edits that lack a migration, the most specific first."""
+DELETES: Final = "deletes it from {}"
 
 
 class Place(Struct, frozen=True):
@@ -49,6 +52,7 @@ class Place(Struct, frozen=True):
     * `owner`, `member`: the class or handler, and its field or argument, that a message names.
     * `schema`: for a kind's own field, the number of the migration that would cover a change; otherwise 0.
     * `is_converted`: a migration's function may change the value.
+    * `has_default`: the member has one in the new version.
     """
 
     old: Path = ()
@@ -57,6 +61,7 @@ class Place(Struct, frozen=True):
     member: str = ""
     schema: int = 0
     is_converted: bool = False
+    has_default: bool = False
 
     def __str__(self) -> str:
         return f"{self.owner}.{self.member}"
@@ -83,7 +88,7 @@ class Difference(Struct, frozen=True):
     * `new_name`: the likely new name, if exactly one member is removed and one is new.
 
     For `round_trips`, a member with a new conversion has its old slot in `converted`, and a new type
-    `may_rewrite` the values that it accepts.
+    `may_rewrite` the values that it accepts. `outcome` says what a drop does, with a `{}` for the count.
     """
 
     effect: Effect
@@ -97,6 +102,7 @@ class Difference(Struct, frozen=True):
     new_name: str = ""
     converted: Slot | None = None
     may_rewrite: bool = False
+    outcome: str = DELETES
 
     def is_in(self, before: Any, after: Any) -> bool:
         """Whether it affects an object or a call, given its values before and after the migrations.

@@ -111,7 +111,7 @@ def sentence(difference: Difference, consequence: str) -> str:
 def deletion_sentences(differences: Iterable[Difference], before: Any) -> set[str]:
     """Describe what the drops of types and arguments delete from an object or a call."""
     return {
-        f"{each.change}, which deletes it from {{}}."
+        f"{each.change}, which {each.outcome}."
         for each in differences
         if each.effect is Effect.DROPS and any(map(each.affects, values_at(before, each.place.old)))
     }

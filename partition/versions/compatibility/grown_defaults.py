@@ -35,7 +35,8 @@ class Gain(Struct, frozen=True):
             gained = "more items"
         return (
             f"The default of {kind.cls.__name__}.{dotted(self.path)} now has {gained}, unlike the value in "
-            "{}. If your handlers expect that, add what is missing in a migration function of the kind."
+            "{}. If your handlers expect that, add what is missing in a migration function of the kind, "
+            "and write one with down=True too."
         )
 
 

@@ -22,6 +22,7 @@ from connserver.world.floors import SPAWN_ELEVATION
 from partition.objects.schema.conversion import TransientValues, migrate_transients
 from partition.objects.schema.former_forms import FormerForms
 from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
+from partition.objects.schema.remainders import REMAINDERS
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.versions.compatibility.declarations import Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
@@ -49,6 +50,11 @@ from partition.versions.compatibility.write_times import Conflict, FormerDefault
 MAX_COUNTED_OBJECTS: Final = 1_000
 """A larger kind is not read just to count the objects in which a field becomes invisible."""
 MAX_DETAIL_CHARS: Final = 300
+DELETES_VALUES: Final = " That deletes its values."
+SET_ASIDE: Final = (
+    "The way back cannot express some values of {}. They return with the newer version, but are deleted if "
+    "the game changes their fields before that."
+)
 
 
 class Standards(Struct, frozen=True):
@@ -121,6 +127,7 @@ class KindScan:
         self._retyped = [each for each in differences if each.may_rewrite]
         self._early_drops = EarlyDrops(kind, old, forms)
         self._conversions = conversion_trips(differences, forms)
+        self._undone = [each for each in self._conversions if each.is_undone]
         self.gains = [] if standards.is_rollback else gains(kind, old, new)
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
@@ -145,7 +152,7 @@ class KindScan:
 
         An unreadable object is never written, an undeclared field stays, and a step down keeps a remainder.
         """
-        if self._kind.schema > self._old.schema or self._drops:
+        if self._kind.schema > self._old.schema or self._drops or self._undone:
             return True
         if not self._stored.isdisjoint(self._kind.transients):
             return True
@@ -203,7 +210,8 @@ class KindScan:
             return
         before = after = None
         try:
-            if self._compared or self._drops or self._forbidden_removals or kind.schema != self._old.schema:
+            has_suspicions = self._compared or self._drops or self._undone or self._forbidden_removals
+            if has_suspicions or kind.schema != self._old.schema:
                 before, after = self._before(image), kind.read(image)
                 self._dropped |= (before.keys() & self._stored) - after.keys() - set(kind.transients)
             loaded = self._load(image)
@@ -220,9 +228,8 @@ class KindScan:
             migrated = migrate_transients(kind, live.image, TransientValues(values, live.schema))
             after |= kind.translate(migrated)
         is_changed = self._report_changes(image, before, after)
-        if self._drops:
-            for text in deletion_sentences(self._drops, before):
-                self._findings.add(text, self.noun, image.oid, harms=False)
+        if after is not None:
+            self._report_deletions(image, before, after)
         losses = self._early_drops.problems(image, live)
         for text in losses:
             self._findings.add(text, self.noun, image.oid)
@@ -259,6 +266,14 @@ class KindScan:
             self._findings.add(text, self.noun, image.oid, f", in {dotted(place.old) or place.member}")
         return bool(changes)
 
+    def _report_deletions(self, image: Image, before: Any, after: Any) -> None:
+        for text in deletion_sentences(self._drops, before):
+            self._findings.add(text, self.noun, image.oid, harms=False)
+        for text in {text for each in self._undone for text in each.losses(before)}:
+            self._findings.add(text, self.noun, image.oid, harms=False, asks=True)
+        if image.schema > self._kind.schema and REMAINDERS in after:
+            self._findings.add(SET_ASIDE, self.noun, image.oid, harms=False)
+
     def _written(self, name: str, value: Any) -> Any:
         field = self._kind.fields[name]
         try:
@@ -274,6 +289,8 @@ class KindScan:
 
     def _make_round_trip(self, image: Image, live: LiveValues | None) -> None:
         """`image` is what the running version would write."""
+        if any(each.effect is Effect.STRANDS for each in self._differences):
+            return  # `Scan` names that cause
         before = self._before(image)
         problems = set(trip_of_object(self._kind, self._old, self._forms, image, before))
         if live is not None:
@@ -303,7 +320,7 @@ class KindScan:
         harms = self._guards_dormant or self._has_edited_steps or has_retyped_migrations
         for name in differing_fields(self._kind, image, loaded, current):
             text = unmigrated_sentence(name, redefined)
-            self._findings.add(text, self.noun, image.oid, harms=harms, asks=True)
+            self._findings.add(text, self.noun, image.oid, harms=harms, asks=not self._standards.is_rollback)
 
     def _report_transients(self, live: LiveValues) -> None:
         """A snapshot can have the form of a rolled-back type, even if the values in memory no longer do."""
@@ -427,7 +444,7 @@ class KindScan:
         for path in sorted(dropped):
             text = f"Migrating the kind {kind.name} to schema {kind.schema} removes {path} from up to {{}}."
             if path in deleted:
-                text += " That deletes its values."
+                text += DELETES_VALUES
             if path in reset:
                 text += " It is still declared, and starts over at its default; return it to keep it."
             yield Impact(text, "object", self._objects, deletes=path in reset)

@@ -148,8 +148,10 @@ class WorkScan:
     @property
     def can_destroy(self) -> bool:
         """Whether work may run with other values than it was given. Work that cannot run is only parked."""
+        if any(each.is_undone for of_handler in self._conversions.values() for each in of_handler):
+            return True
         effects = {each.effect for of_handler in self._differences.values() for each in of_handler}
-        return not effects.isdisjoint((*SILENT, Effect.CONVERTS, Effect.COLLIDES, Effect.DROPS))
+        return not effects.isdisjoint((*SILENT, Effect.CONVERTS, Effect.COLLIDES, Effect.DROPS, Effect.HIDES))
 
     @property
     def is_needed(self) -> bool:
@@ -178,10 +180,20 @@ class WorkScan:
         """Report what happens to the arguments of work that can run."""
         for text in deletion_sentences(self._differences[name], arguments):
             self._findings.add(text, noun, oid, harms=False)
+        for text in set(self._undeclared_deletions(name, arguments)):
+            self._findings.add(text, noun, oid, harms=False, asks=True)
         if not self._trips.admits(name):
             return
         problems = {text for each in self._conversions[name] for text in each.problems(arguments)}
         self._findings.add_trip(problems.union(self._rewritings(name, arguments)), noun, oid)
+
+    def _undeclared_deletions(self, name: str, arguments: dict[str, Any]) -> Iterator[str]:
+        for conversion in self._conversions[name]:
+            yield from conversion.losses(arguments)
+        for each in self._differences[name]:
+            is_passed_on = self._handlers[name].signature.rest and not each.place.old
+            if each.effect is Effect.HIDES and not is_passed_on and each.is_in(arguments, arguments):
+                yield sentence(each, f"which {each.outcome}")
 
     def _rewritings(self, name: str, arguments: dict[str, Any]) -> Iterator[str]:
         signature = self._handlers[name].signature

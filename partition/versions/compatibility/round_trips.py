@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from math import isclose
+from functools import cached_property
+from math import inf, isclose
 from typing import Any, Final
 
 import msgpack
@@ -18,12 +19,13 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.objects import copied
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.plain_values import to_plain
+from partition.declared.plugin_table import PluginTable
 from partition.objects.exact_form import PACK_ERRORS
-from partition.objects.schema.fields import compile_type
+from partition.objects.schema.fields import FieldType, compile_type
 from partition.objects.schema.former_forms import FormerForms
 from partition.objects.schema.invisible import Reading
 from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
-from partition.objects.schema.translators import Translators
+from partition.objects.schema.translators import Translators, misfit_of
 from partition.versions.compatibility.declarations import Declared
 from partition.versions.compatibility.differences import Difference
 from partition.versions.compatibility.shapes import Shape, values_at
@@ -46,6 +48,10 @@ DIFFERS: Final = "A rollback would give {0} another value than it has now in {{}
 FAILS_AGAIN: Final = (
     "After a rollback, {0} could not be migrated again in {{}}. Let the migration accept what its way back "
     "returns."
+)
+LOSES: Final = (
+    "Going back deletes part of what the newer version has stored as {0} in {{}}, because the way back "
+    "cannot express it. To keep it, reload a corrected copy of the newer version instead."
 )
 
 _pack = reusable_packer()
@@ -96,6 +102,18 @@ def _form(value: Any) -> object:
     if isinstance(value, str):
         return value
     return float if isinstance(value, int) else type(value)
+
+
+def missing_migration(old: PluginTable, new: PluginTable, name: str) -> str:
+    """Return the missing down migration that prevents a rollback of this reload, or ""."""
+    for kind in old.kinds.by_name.values():
+        newer = new.kinds.by_name.get(kind.name)
+        if kind.plugin != name or newer is None:
+            continue
+        for to in range(newer.schema - 1, kind.schema - 1, -1):
+            if to not in newer.down and to not in kind.down:
+                return f"@plugin.migrate({kind.name!r}, to={to}, down=True) is missing"
+    return ""
 
 
 def trip_of_object(
@@ -175,10 +193,39 @@ class ConversionTrip:
         self._forms = forms
         route, type_ = forms.converting_routes[self._place.owner, self._old.name]
         steps = [step for step in route if step.convert]
+        undone = [step for step in steps if step.undone]
+        self.is_undone = bool(undone)
         # After a rollback, the old slot also lists the conversion that now returns.
-        self._steps = steps[len(self._old.conversions) :] or steps[-1:]
+        self._steps = undone or steps[len(self._old.conversions) :] or steps[-1:]
+        self._misfit = misfit_of(type_)
         self._translate = Translators(forms).of(type_)
         self._type = compile_type(type_, takes_ids=True)
+
+    @cached_property
+    def _newer_type(self) -> FieldType:
+        migration = self._steps[0].undone
+        assert migration is not None
+        types = dict(self._forms.undone[migration.name])[migration]
+        return compile_type(types[self._steps[0].old], takes_ids=True)
+
+    def losses(self, before: Any) -> set[str]:
+        """Describe what undoing the conversions deletes. Unlike a kind's step, they keep no remainder."""
+        if self.is_undone and any(map(self._is_lost, values_at(before, self._place.old))):
+            return {LOSES.format(f"{self._place.owner}.{self._old.name}")}
+        return set()
+
+    def _is_lost(self, value: Any) -> bool:
+        if self._old.name == self._place.member and self._misfit(value) < inf:
+            return False  # in place, a rollback converts only what lacks the former type
+        if not self._old.shape.resembles(value):
+            return False  # the newer version has not written it
+        try:
+            back = _through((step.convert for step in self._steps), value)
+            again = _through((step.back for step in reversed(self._steps)), back)
+            read = [as_stored(self._newer_type.adapted(each, Reading())) for each in (value, again)]
+        except Exception:
+            return True
+        return not _returns(*read, may_round=False)
 
     def problems(self, before: Any) -> set[str]:
         """Describe what goes wrong with its values in an object or a call."""

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from partition.versions.compatibility.differences import Difference, Effect, Place
-from partition.versions.compatibility.shapes import Shape, dotted
+from partition.versions.compatibility.differences import DELETES, Difference, Effect, Place
+from partition.versions.compatibility.shapes import Option, Shape, dotted
 
 _BOUND: Final = re.compile(r"(?P<words>.*(?:least|most|than)) (?P<number>-?[0-9]+(?:\.[0-9]+)?)")
 MAX_NAMED_MEMBERS: Final = 5
@@ -75,7 +75,8 @@ def compare_members(
                 continue  # both versions migrate it alike
             gone = Shape("choice", name) if was_declared else None
             effect = Effect.MIGRATES if new.former[value] else Effect.DROPS
-            yield Difference(effect, here, f"{new}.{name} is no longer declared", "", holds, gone)
+            change = f"{new}.{name} is no longer declared"
+            yield Difference(effect, here, change, "", holds, gone, outcome=_outcome_of_drop(new, place))
         elif was_declared and name in new_names:
             moved[value] = name
         elif not was_declared and value.lower() in lowercase_names:
@@ -87,6 +88,20 @@ def compare_members(
             yield Difference(effect, place, *_describe_removal(old, new, place, value), holds)
     if moved:
         yield Difference(Effect.MISREADS, place, *_describe_move(new, moved), _is_one_of(old, moved))
+
+
+def _outcome_of_drop(enum: Shape, place: Place) -> str:
+    """Say what the translators do with a dropped member at this place."""
+    if enum.form == "flags":
+        return DELETES
+    step = place.new[-1]
+    if isinstance(step, Option):
+        if type(None) in step.union.classes:
+            return "replaces it with None in {}"
+        step = place.new[-2]
+    if step == place.member and place.has_default:
+        return f"replaces it with the default of {place} in {{}}"
+    return DELETES
 
 
 def _keeps_meaning(old: Shape, new: Shape, value: str, name: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 
 from msgspec import Struct
@@ -16,12 +17,13 @@ from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.declared.plugin_table import PluginTable
 from partition.features.sessions.deletion_handlers import reads_last_fields
+from partition.kernel.handlers.methods import is_client_call
 from partition.objects.schema.former_forms import FormerForms
 from partition.objects.schema.kinds import USER, Kind
 from partition.versions.compatibility.comparison import compare, unreadable_by_old
 from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
 from partition.versions.compatibility.differences import Difference, Effect
-from partition.versions.compatibility.findings import Findings
+from partition.versions.compatibility.findings import Findings, sentence
 from partition.versions.compatibility.objects import KindScan, Standards
 from partition.versions.compatibility.pending_work import NOUNS, OPERATIONS, WorkScan, records_in
 from partition.versions.compatibility.resets import LiveValues
@@ -126,6 +128,8 @@ class Scan:
         self._redefined = new.redefined_since(old)
         self._kinds = {name: self._scan_of(name, each) for name, each in self._comparison.kinds.items()}
         self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings, self._trips)
+        if not is_rollback:
+            self._report_stranding()
         self._replaced = dict(self._replaced_kinds())
         scope = self._scope()
         sampled = {*self._sampled_objects(scope, depth), *self._sampled_work(scope, depth, pending)}
@@ -403,6 +407,13 @@ class Scan:
             if old.schema != new.schema or has_edited_field:
                 text = f"Until all groups have this version, searches for a {kind.name} may fail."
                 yield Impact(text, "kind", 1)
+
+    def _report_stranding(self) -> None:
+        of_work = [each for name, each in self._comparison.handlers.items() if not is_client_call(name)]
+        for each in chain(*self._comparison.kinds.values(), *of_work):
+            if each.effect is Effect.STRANDS:
+                text = sentence(each, "so a rollback could not read what this version stores")
+                self._findings.add(text, "type", 0, harms=False, asks=True)
 
     def _one_way_warnings(self) -> Iterator[str]:
         for differences in (*self._comparison.kinds.values(), *self._comparison.handlers.values()):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
@@ -13,6 +14,7 @@ from connserver.cli import confirmation, plugins
 from connserver.cli.host import deletions
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError
+from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 from tests.support.plugin_cluster import CHECK, HARM, RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
@@ -232,3 +234,16 @@ def test_invisible_values_are_a_question_only_at_a_terminal(
     result = CliRunner().invoke(plugins.plugin_command, line, input="n")
     assert bool(deleting.switched_groups) == switches
     assert "New beside it: hue, shade" in result.output
+
+
+@pytest.mark.parametrize("is_attended", [False, True])
+def test_a_rollback_asks_a_terminal_about_newer_values(
+    deleting: PluginCluster, monkeypatch: pytest.MonkeyPatch, is_attended: bool
+) -> None:
+    loss = Impact("Going back deletes part of {}.", "toy", 1, asks=True)
+    deleting.plan_extras = {"impacts": [msgspec.to_builtins(loss)]}
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: is_attended)
+    monkeypatch.setattr(deletions, "is_attended", lambda: is_attended)
+    result = CliRunner().invoke(plugins.plugin_command, "rollback toys", input="n")
+    assert bool(deleting.switched_groups) != is_attended
+    assert "Going back deletes" in result.output

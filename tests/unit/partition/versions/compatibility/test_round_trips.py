@@ -1,7 +1,10 @@
 """The findings that only ask: broken ways back, values in another form, and defaults that have grown."""
 
+import warnings
+
 import pytest
 
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.testing import TestWorld
 from partition.versions.compatibility import round_trips
 from tests.support.updates import refusal, update, version
@@ -143,3 +146,94 @@ def test_a_migration_that_adds_the_new_key_ends_the_finding():
     world = played(PLAYER(1, "v: dict[str, int] = {'a': 0}") + start)
     steps = STEPS("f['v'].setdefault('b', 0)", "pass")
     assert not update(world, PLAYER(2, "v: dict[str, int] = {'a': 0, 'b': 0}"), start, steps)
+
+
+@pytest.mark.parametrize("place", ["field", "nested", "timer"])
+@pytest.mark.parametrize("name", ["v", "w"])
+@pytest.mark.parametrize("extra", [0, 2])
+def test_a_rollback_reports_what_its_way_back_loses(place, name, extra):
+    older = game(place, "v", "int", "5")
+    options = f"converted={{'{name}': (lambda v: dict(a=v), lambda p: p['a'])}}"
+    if place == "field":
+        options = options.replace("dict(", "Pair(")
+    if name == "w":
+        options += ", renamed={'v': 'w'}"
+    world = played(older)
+    update(world, game(place, name, "Pair", f"Pair(1, {extra})", options))
+    world.login("later").call("game.start")
+    expected = "some values of 1 player" if place == "field" else f".{name} in 1 "
+    assert_says(update(world, older, rollback=True), expected if extra else "")
+
+
+LATER = (PLAYER(1, "...") + "@plugin.internal\ndef later(ctx, me: Player, {}): ...\n").format
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "dropped", "deletes", "strands"),
+    [
+        ("a: int, b: int", "a: int", None, True, True),
+        ("a: int, b: int = 2", "a: int", None, True, False),
+        ("a: int, b: int", "a: int", ["b"], True, True),
+        ("a: int, b: int", "a: int", {"b": 1}, True, False),
+        ("a: int, b: int", "a: int, b: int = 0, c: int = 0", None, False, True),
+        ("a: int, b: int", "a: int, b: int = 0", None, False, False),
+    ],
+)
+def test_a_removed_argument(old, new, dropped, deletes, strands):
+    start = START("ctx.timer('t').set(later, after_s=9, a=1, b=2)")
+    migration = f"plugin.migrate(later, dropped={dropped})" if dropped else ""
+    said = update(played(LATER(old) + start), LATER(new), START("..."), migration)
+    assert ("deletes it from 1 timer" in said) == deletes
+    assert ("lack the required later.b" in said) == strands
+
+
+@pytest.mark.parametrize(
+    ("argument", "value", "expected"),
+    [
+        ("Job = Job.A", "Job.B", "replaces it with the default of later.v in 1 timer"),
+        ("Job | int = 0", "Job.B", "replaces it with the default"),
+        ("Job | None = Job.A", "Job.B", "replaces it with None"),
+        ("list[Job | None]", "[Job.B]", "replaces it with None"),
+        ("list[Job] = []", "[Job.B]", "deletes it"),
+    ],
+)
+def test_what_becomes_of_a_dropped_member(argument, value, expected):
+    source = "class Job(StrEnum): A = 'a'; B = 'b'\n" + LATER(f"v: {argument}")
+    world = played(source + START(f"ctx.timer('t').set(later, after_s=9, v={value})"))
+    assert expected in update(world, source.replace("; B = 'b'", ""), "plugin.migrate(Job, dropped=['B'])")
+
+
+def test_a_class_is_renamed_after_its_migration():
+    older = game("nested", "v", "int", "5")
+    newer = game("nested", "v", "str", options="converted={'v': (str, int)}")
+    renamed = newer.replace("Bag", "Sack")
+    assert "keep the name Bag" in update(played(older), renamed)
+    world = played(older)
+    assert not update(world, newer)
+    assert not update(world, renamed)
+    assert not update(world, newer, rollback=True)
+
+
+@pytest.mark.parametrize(
+    ("migration", "expected"),
+    [
+        ("plugin.migrate(Player, to=2, dropped=['v'])", "That deletes its values"),
+        ("@plugin.migrate(Player, to=2)\ndef up(f): return {}", "down=True) is missing"),
+    ],
+)
+def test_a_test_world_warns_like_a_terminal_but_never_fails(migration, expected):
+    world = played(game("field", "v", "int", "5"))
+    with warnings.catch_warnings(record=True, action="error") as caught:
+        world.use([version(PLAYER(2, "..."), START("..."), migration).plugin])
+    assert expected in str(caught[0].message)
+
+
+@pytest.mark.parametrize("place", ["field", "nested"])
+@pytest.mark.parametrize("options", ["", "renamed={'v': 'w.a'}"])
+def test_the_advice_leads_to_a_function_that_moves_a_value(place, options):
+    world = played(game(place, "v", "int", "5"))
+    assert "take it with pop(" in refusal(world, game(place, "w", "int", options=options))
+
+
+def test_an_invisible_field_offers_the_migration_that_is_not_deployed_yet():
+    assert "extend the migration to=3 if" in str(InvisibleField("player", "v", 1, 3))

@@ -125,6 +125,12 @@ def test_a_sample_misses_no_deletion(unlucky):
     assert "delete_data" in refusal(world, GAME(1, "w: int = 0"), rollback=True)
 
 
+def test_a_sample_misses_no_loss_on_the_way_back_of_a_type(unlucky):
+    world, _ = played(CONVERTED, [{"xp": "007"}])
+    older = "@dataclass\nclass Card: xp: int" + GAME(1, "v: list[Card] = []")
+    assert "deletes part of" in update(world, older, rollback=True)
+
+
 def test_a_count_from_a_sample_is_a_lower_bound(unlucky, monkeypatch):
     monkeypatch.setattr("partition.objects.tables.columns.Column.sample", lambda column, _: column.images())
     world, _ = played(GAME(1, "v: int | None = 0"), None)
