@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
 from connserver.admin.cluster_secret import generate_secret
@@ -20,6 +20,8 @@ from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
 from connserver.config import ClusterConfig, Locations, is_one_machine
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+
+MAX_WRITES: Final = 5
 
 ResultT = TypeVar("ResultT")
 
@@ -45,14 +47,14 @@ def set_secret(
 
     ciphertext = encrypt(_ensure_key_file(admin.config, warn), name, value)
     updated = time.time()
-    results = _call_all_groups(admin, lambda group: SetSecret(group, name, ciphertext, updated), show)
+    results = _change_all_groups(admin, name, lambda group: SetSecret(group, name, ciphertext, updated), show)
     return SecretChanged(name, groups=len(results))
 
 
 @operation("secret.remove", OPERATOR, Effect.CHANGES, in_console=False)
 def remove_secret(admin: Admin, name: Name, *, show: Callable[[str], None] = ignore) -> SecretChanged:
     """Remove a secret. Raises ClusterError if no group has it."""
-    results = _call_all_groups(admin, lambda group: RemoveSecret(group, name), show)
+    results = _change_all_groups(admin, name, lambda group: RemoveSecret(group, name), show)
     if not any(result.removed for result in results):
         raise ClusterError(f"there is no secret {name}; see `cs-cluster secret list`")
     return SecretChanged(name, groups=len(results))
@@ -98,6 +100,24 @@ def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path
     generate_secret(file, Locations(config).owner)
     warn(f"Created {file}, the key for secrets. Keep a copy: backups do not contain it.")
     return file
+
+
+def _change_all_groups(
+    admin: Admin, name: str, request_for: Callable[[int], Request[ResultT]], show: Callable[[str], None]
+) -> list[ResultT]:
+    """Change a secret until all groups agree, because two commands can reach them in different orders."""
+    results: list[ResultT] = []
+    for _ in range(MAX_WRITES):
+        answers = _call_all_groups(admin, request_for, show)
+        results = results or answers
+        listings = _call_all_groups(admin, ListSecrets, ignore)
+        if len({_update_time(listing, name) for listing in listings}) == 1:
+            return results
+    raise ClusterError(f"other commands keep changing the secret {name}; repeat this one afterwards")
+
+
+def _update_time(listing: Secrets, name: str) -> float | None:
+    return next((secret.updated for secret in listing.secrets if secret.name == name), None)
 
 
 def _call_all_groups(

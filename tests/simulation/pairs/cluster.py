@@ -96,6 +96,8 @@ class Cluster:
         return {name: stored[named_id("purse", name)] for name in PURSES}
 
     def _secret_in(self, secrets: Fields) -> str:
+        if SECRET not in secrets["secrets"]:
+            return ""
         return decrypt(key_file(self.admin.config), SECRET, secrets["secrets"][SECRET]["ciphertext"])
 
     def start_game(self) -> None:

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 from unittest.mock import patch
 
+from connserver.admin.plugins import plugin_secrets
 from connserver.admin.plugins.rollback_target import RollbackChoice
 from connserver.cluster.plugin_changes import ChangeRecords
 from partition.process import plugin_commands
@@ -58,10 +59,8 @@ MUTATIONS = {
         "handoff/failover@0/lagging_target",
         "a command does not end",
     ),
-    "secret_misses_new_group": Mutation(
-        [(operator_requests, "require_stamp", _skip)],
-        "secret/secret.set@1/split1/promote@1",
-        "a group contradicts what the commands reported",
+    "secret_not_compared": Mutation(
+        [(plugin_secrets, "_update_time", _skip)], "secret/secret.set@1/remove_secret", "leave groups apart"
     ),
     "rollback_ignores_pending_reload": Mutation(
         [(RollbackChoice, "cancel_unstarted_change", _skip)],

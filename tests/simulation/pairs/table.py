@@ -8,7 +8,7 @@ from connserver.admin.client import Admin
 from connserver.admin.nodes.failover import Handoff, fail_over
 from connserver.admin.nodes.groups import Split, split_group
 from connserver.admin.plugins.operations import attach_plugin, detach_plugin, reload_plugin, roll_back_plugin
-from connserver.admin.plugins.plugin_secrets import set_secret
+from connserver.admin.plugins.plugin_secrets import remove_secret, set_secret
 from connserver.admin.status import route_of
 from partition.serving.primary import Primary
 from partition.worker import Worker
@@ -58,7 +58,7 @@ OPERATIONS = {
     "attach": Operation(lambda admin: attach_plugin(admin, addon_folder()), Sets(ADDON, "1")),
     "detach": Operation(lambda admin: detach_plugin(admin, ADDON), Sets(ADDON, ""), after="attach"),
     "secret": Operation(lambda admin: set_secret(admin, SECRET, value="new"), Sets(SECRET, "new")),
-    "other_secret": Operation(lambda admin: set_secret(admin, SECRET, value="other"), Sets(SECRET, "other")),
+    "remove_secret": Operation(lambda admin: remove_secret(admin, SECRET), Sets(SECRET, "")),
     "write": Operation(lambda admin: mark_purse(admin, MOVING_PURSE), Ensures("purse", _has_mark)),
     "split0": Operation(partial(_split, 0), Ensures(TOPOLOGY, _has_group), milestones=SPLIT_STEPS),
     "split1": Operation(partial(_split, 1), Ensures(TOPOLOGY, _has_group), milestones=SPLIT_STEPS),
