@@ -22,6 +22,7 @@ from connserver.admin.plugins.change import (
 )
 from connserver.admin.plugins.consent import Approve, Harm, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
+from connserver.admin.plugins.retries import with_retries
 from connserver.admin.plugins.rollback_target import Choose
 from connserver.admin.plugins.rollout import Rollout, roll_out
 from connserver.admin.roles import OPERATOR, VIEWER
@@ -188,7 +189,8 @@ def release_quarantine(admin: Admin, incident: Name) -> QuarantineReleased:
 
     def release() -> None:
         for group in all_groups(admin):
-            released.extend(admin.call(ReleaseQuarantine(group=group, incident=incident)).released)
+            send = partial(admin.call, ReleaseQuarantine(group=group, incident=incident))
+            released.extend(with_retries(admin, group, send).released)
 
     admin.with_stamp(release)
     if not released:
