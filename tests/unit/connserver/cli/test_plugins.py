@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver.admin.plugins.operations import roll_back_plugin
+from connserver.admin.plugins.survey import Survey
 from connserver.cli import confirmation, plugins
 from connserver.cli.host import deletions
 from connserver.devtools.reloader import sync_plugins
@@ -247,3 +248,19 @@ def test_a_rollback_asks_a_terminal_about_newer_values(
     result = CliRunner().invoke(plugins.plugin_command, "rollback toys", input="n")
     assert bool(deleting.switched_groups) != is_attended
     assert "Going back deletes" in result.output
+
+
+@pytest.mark.parametrize(("answers", "exit_code"), [("y\n", 0), ("n\nn\n", 1)])
+def test_accepting_the_offer_to_switch_at_once_is_the_consent_to_harm(
+    monkeypatch: pytest.MonkeyPatch, answers: str, exit_code: int
+) -> None:
+    cluster = PluginCluster(toys="old")
+    cluster.plan_extras = {"impacts": [HARM], "deferred": 50_000}
+    monkeypatch.setattr(Survey, "keeps_records", True)
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
+    monkeypatch.setattr(deletions, "is_attended", lambda: True)
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: True)
+    result = CliRunner().invoke(plugins.plugin_command, ["rollback", "toys"], input=answers)
+    assert "while 100,000 objects are checked" in result.stderr
+    assert ("harm this data?" in result.stderr) == bool(exit_code)
+    assert result.exit_code == exit_code
