@@ -110,7 +110,10 @@ def test_a_declined_or_interrupted_change_leaves_only_the_earlier_canary_open(ga
 def test_a_corrected_canary_rolls_back_to_what_all_groups_had_run(game):
     game.reload("0", "1")
     game.reload("2", "1", allow_harm=True)
+    assert "from 1 (" in game.open_changes[0]
+    assert "mark1" in game.open_changes[0]
     game.reload("2")
+    assert game.marks == ["1 to 0", "0 to 2"]
     game.roll_back()
     assert game.versions == ["1", "1"]
     game.roll_back()

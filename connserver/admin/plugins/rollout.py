@@ -216,7 +216,7 @@ class _Command:
         for group, plan in plans.items():
             preload(admin, change, group, plan, self._show)
         # Not earlier: `restore --before update` must not select a version that failed to load.
-        change = self._with_mark(change)
+        change = self._with_mark(change, min(plans))
         if any(plan.needs_announcement for plan in plans.values()):
             first, plan = next(iter(plans.items()))
             for group, digest in self._survey.digests.items():
@@ -230,18 +230,17 @@ class _Command:
             self._switching = None
         self._notice_splits()
 
-    def _with_mark(self, change: Change) -> Change:
+    def _with_mark(self, change: Change, first_group: int) -> Change:
         """Set the change's one restore point, unless a group has switched after that already."""
         record = self._claim.record
         assert record is not None
         if self._survey.records.switched_by(record):
             return change
         if self._cluster_id() not in self._marks:
-            marked = MarkedChange(
-                record.action, record.plugin, record.was, record.was_digest, record.now, record.digest
-            )
+            replaced = self._survey.running_in(first_group)
+            marked = MarkedChange(record.action, record.plugin, *replaced, record.now, record.digest)
             self._marks[self._cluster_id()] = mark_change(self._admin, marked, self._show)
-        if change.record is None:
+        if change.record is None or record.mark:  # a corrected canary names the point before the first one
             return change
         return dataclasses.replace(change, record=replace(record, mark=self._marks[self._cluster_id()].name))
 

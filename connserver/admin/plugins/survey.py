@@ -101,8 +101,8 @@ class Survey:
                 # With the same number, two commands that make the same change do not stop each other.
                 is_fenced = any(stored.fences(record) for stored in records.all)
                 return replace(record, number=latest + 1) if is_fenced else record
-        was, was_digest = self._origin(change, digest, first_group)
-        return ChangeRecord(
+        was, was_digest = self.running_in(first_group)
+        record = ChangeRecord(
             plugin=self.name,
             number=latest + 1,
             action=change.action,
@@ -114,14 +114,19 @@ class Survey:
             folder=change.folder,
             timeout_ms=change.timeout_ms,
         )
+        canary = records.canary()
+        if (
+            canary
+            and change.action == canary.record.action == "reload"
+            and canary.record.was_digest != digest
+        ):
+            first = canary.record  # a corrected canary starts from where the first one did
+            return replace(record, was=first.was, was_digest=first.was_digest, mark=first.mark)
+        return record
 
-    def _origin(self, change: Change, digest: str, first_group: int) -> tuple[str, str]:
-        """Return the version and digest that a new change replaces. A corrected canary keeps the first's."""
-        canary = self.records.canary()
-        corrects_canary = canary is not None and change.action == canary.record.action == "reload"
-        if canary and corrects_canary and canary.record.was_digest != digest:
-            return canary.record.was, canary.record.was_digest
-        row = self.rows.get(first_group)
+    def running_in(self, group: int) -> tuple[str, str]:
+        """Return a group's version and digest, which are "" without the plugin."""
+        row = self.rows.get(group)
         return (row.version, row.digest) if row else ("", "")
 
     def claim(self, record: ChangeRecord, groups: Sequence[int]) -> None:
