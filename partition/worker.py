@@ -181,12 +181,13 @@ class Worker:
 
     def _report_native_crash(self, folder: Path) -> None:
         """Add the native stack of the previous worker's crash to the incident of its handler."""
-        frames = stacks.take_over(folder / f"w-{self._group}.stack")
+        page = activity_page_path(folder, self._group)
+        frames = stacks.take_over(folder / f"w-{self._group}.stack", page)
         if not frames:
             return
         incidents = IncidentFile(self._options.locations.log_dir, self._options.node)
         text = "\n".join([f"a worker crashed in the native function {frames[0]}", *frames])
-        handler = unfinished_handler(activity_page_path(folder, self._group))
+        handler = unfinished_handler(page)
         incidents.report(text, incident_of(handler[2]) if handler else "")
 
     def _listen(self) -> None:

@@ -15,6 +15,7 @@ from connserver.admin.paging import read_page
 from connserver.admin.players.users import login_name_of
 from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.cluster.activity_page import CRASH_INCIDENT
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.objects import (
     AbandonJob,
@@ -115,6 +116,11 @@ def retry_call(admin: Admin, call: Name, allow_harm: bool = False) -> RetriedCal
         return RetriedCall(oid, done=not is_queued)
     if not parked.incident:
         raise ClusterError(f"the call is still parked: {parked.reason}")
+    if parked.incident.startswith(CRASH_INCIDENT):
+        raise ClusterError(
+            "the call's handler is quarantined; reload a fix, or run "
+            f"`cs-cluster plugin unquarantine {parked.incident}`"
+        )
     raise ClusterError(
         f"the call failed again with incident {parked.incident}; "
         f"`cs-cluster logs --incident {parked.incident}` shows the error"

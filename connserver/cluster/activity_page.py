@@ -39,8 +39,9 @@ _LEASE = struct.Struct("<QQQ")  # grant, end, checksum
 _LEASE_AT = 128  # not in a cache line that the worker writes
 _CALLBACK_AT = 256
 _SIZE = 4096
-_JOBS_AT = range(_CALLBACK_AT + _SLOT.size, _SIZE, _SLOT.size)
-_SLOTS_AT = (0, _CALLBACK_AT, *_JOBS_AT)
+_NATIVE_THREAD_AT = _CALLBACK_AT + _SLOT.size  # written by connserver/native/stack.c
+_JOBS_AT = range(_NATIVE_THREAD_AT + _SLOT.size, _SIZE, _SLOT.size)
+_SLOTS_AT = (0, _NATIVE_THREAD_AT, _CALLBACK_AT, *_JOBS_AT)
 _UINT64_MAX = (1 << 64) - 1
 
 _NS_PER_S = 1_000_000_000
@@ -265,6 +266,11 @@ def read_crash(path: Path, group: int) -> WorkerCrash | None:
     owner = page[_OWNER_AT : _OWNER_AT + _OWNER.size]
     worker = int.from_bytes(blake2b(owner, digest_size=8).digest(), "big") >> 1
     return WorkerCrash(group, source, worker)
+
+
+def map_native_slots(path: Path) -> memoryview:
+    """Map the slot of the running callback and, after it, the one that a crashing native thread fills."""
+    return memoryview(_map(path, os.O_RDWR | os.O_CREAT))[_CALLBACK_AT : _JOBS_AT.start]
 
 
 def _map(path: Path, flags: int) -> mmap.mmap:

@@ -73,6 +73,7 @@ static PyObject *run_method(PyObject *self, PyObject *const *given, Py_ssize_t c
     cs_view arguments = {data, (size_t)PyBytes_Size(given[2])};
     cs_context context = {.python = given[0], .operations = method->operations, .outer = present_call};
     present_call = &context;
+    note_native_handler();
     int32_t status = method->run(method->data, &context, me, arguments);
     present_call = context.outer;
     PyObject *result = result_of(&context, status);

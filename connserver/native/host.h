@@ -1,4 +1,4 @@
-/* Internal declarations of the host (host.c, call.c, table.c), the library between Python and plugins. */
+/* Internal declarations of the host (host.c, call.c, table.c, stack.c), the library between Python and plugins. */
 #ifndef CONNSERVER_HOST_H
 #define CONNSERVER_HOST_H
 
@@ -75,6 +75,9 @@ struct cs_context {
 
 /* The innermost call that runs on this thread. */
 extern _Thread_local struct cs_context *present_call;
+
+/* Remembers the running handler, which is blamed if a thread of native code crashes later (stack.c). */
+void note_native_handler(void);
 
 extern const cs_host host_table;
 

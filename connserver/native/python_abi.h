@@ -12,6 +12,7 @@
 
 #ifndef CS_COMPARE_WITH_PYTHON_H
 typedef struct _object PyObject;
+typedef struct _ts PyThreadState;
 typedef ssize_t Py_ssize_t;
 typedef PyObject *(*PyCFunction)(PyObject *, PyObject *);
 typedef void (*PyCapsule_Destructor)(PyObject *);
@@ -48,6 +49,7 @@ extern PyObject *PyObject_CallObject(PyObject *, PyObject *);
 extern PyObject *(PyCFunction_NewEx)(PyMethodDef *, PyObject *, PyObject *);
 extern PyObject *PyCapsule_New(void *, const char *, PyCapsule_Destructor);
 extern void *PyCapsule_GetPointer(PyObject *, const char *);
+extern PyThreadState *PyGILState_GetThisThreadState(void);
 extern PyObject *PyErr_Occurred(void);
 extern void PyErr_SetString(PyObject *, const char *);
 extern void PyErr_SetObject(PyObject *, PyObject *);

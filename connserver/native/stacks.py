@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from connserver import system
+from connserver.cluster.activity_page import map_native_slots
 
 LOOKUP_TIMEOUT_S: Final = 2.0
 MAX_LINES: Final = 16
@@ -25,12 +26,16 @@ _TEMPLATES: Final = re.compile(r"/include/c\+\+/|/connserver\w*\.hpp:")
 """The headers whose frames would crowd out those of the game."""
 
 _path: Path | None = None
+_activity_page = Path()
 _descriptor: int | None = None
+_slots: object = None
+"""Keeps the memory mapped that stack.c uses."""
 
 
-def take_over(path: Path) -> list[str]:
+def take_over(path: Path, activity_page: Path) -> list[str]:
     """Use this file from now on, and return the plugins' frames that it holds, the innermost first."""
-    global _path
+    global _path, _activity_page
+    _activity_page = activity_page
     _path = path
     try:
         text = os.fsdecode(path.read_bytes())
@@ -49,13 +54,16 @@ def take_over(path: Path) -> list[str]:
 
 def register(host: Any, copy: bytes, library: Path) -> None:
     """Include a library, which was loaded from `copy`, in the stack of a crash."""
-    global _descriptor
+    import ctypes
+
+    global _descriptor, _slots
     if _path is None or not hasattr(host, "connserver_record_stack"):
         return
     with suppress(OSError):  # a full disk must not keep a plugin from loading
         if _descriptor is None:
+            _slots = ctypes.pointer(ctypes.c_char.from_buffer(map_native_slots(_activity_page)))
             _descriptor = system.open_descriptor(_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-            host.connserver_record_stack(_descriptor)
+            host.connserver_record_stack(_descriptor, _slots)
         os.write(_descriptor, b"library %b %b\n" % (copy, os.fsencode(library)))
 
 

@@ -74,10 +74,31 @@ struct Player : cs::Object {
     template <class F> void fields(F &field) { field("bag", bag); }
 };
 std::string first_item(cs::Context &, Player &me) { return me.bag[0]; }
+#include <thread>
+#include <unistd.h>
+void arm(cs::Context &, Player &, std::string file) {
+    std::thread([file] {
+        while (unlink(file.c_str()) != 0) usleep(1000);
+        abort();
+    }).detach();
+}
 CONNSERVER_PLUGIN("game", "1") {
     plugin.kind<Player>();
     plugin.method("game.first", first_item);
+    plugin.method("game.arm", arm, "file");
 }
+"""
+BYSTANDER = """
+import pathlib
+@plugin.method("shop.wait")
+def wait(ctx, me: Object, file: str):
+    '''Runs until the armed thread has crashed the worker, and returns when it is repeated.'''
+    marker = pathlib.Path(file + ".sent")
+    if not marker.exists():
+        marker.touch()
+        pathlib.Path(file).touch()
+        while True:
+            pass
 """
 
 
@@ -153,7 +174,8 @@ def test_the_incident_names_the_native_function(log_in) -> None:
     manifest = 'name = "game"\nversion = "1"\nlanguage = "c++"\nentry = "libgame.so"\n'
     game = write_files(folder() / "crashing-native", {"plugin.toml": manifest, "game.cpp": NATIVE})
     build_plugin(game, "libgame.so")
-    with new_cluster(nodes=1, groups=1, plugins=[game], more=PATIENT) as cluster:
+    shop = plugin_folder(folder() / "bystander", "shop", BYSTANDER)
+    with new_cluster(nodes=1, groups=1, plugins=[game, shop], more=PATIENT) as cluster:
         cluster.up()
         players = log_in(cluster)
         assert call_at_once(players, "game.first") == {"quarantined"}
@@ -165,3 +187,9 @@ def test_the_incident_names_the_native_function(log_in) -> None:
         assert " in game.first" in log and ", line " not in log
         (released,) = cluster.ask("plugin", "unquarantine", incident)["released"]
         assert released["deaths"] == HANDLER_CRASHES
+
+        for trigger in map(str, (shop / "first", shop / "second")):
+            players[0].good("game.arm", file=trigger)
+            players[1].send("shop.wait", file=trigger)
+            assert "error" not in players[1].reply(60)
+        assert players[0].call("game.arm", file="")["error"] == "quarantined"
