@@ -78,7 +78,7 @@ def _state(record: NodeRecord) -> object:
         record.refusal,
         [(row.group, row.era, row.view, row.status, row.ready, row.problem) for row in record.positions],
         [(row.group, row.pid, row.endpoint, row.grant, row.state, row.storage) for row in record.workers],
-        [row.plugin_changes for row in record.workers],
+        [(row.plugins, row.plugin_changes) for row in record.workers],
         [(row.name, row.pid, row.endpoint) for row in record.gateways],
         record.processes,
         [(row.severity, row.about, row.text) for row in record.alerts],

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from msgspec.structs import asdict
+from msgspec.structs import replace
 
 from connserver import telemetry
-from connserver.cluster.admin_api.plugins import DeferredFindings, ImpactRow
+from connserver.cluster.admin_api.plugins import DeferredFindings
 from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import Impact
 from partition.features.scheduling.rewrites import Rewrites
+from partition.versions.compatibility.scan import ScanResult
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.live_scan import LiveScan
 from partition.versions.planning import PlanInput, PlannedChange
@@ -43,7 +43,7 @@ class DeferredCheck:
             log.warning("plugins.unchecked", name=name, error=str(error))
             self.findings = DeferredFindings(name, problem=str(error))
         else:
-            self._conclude(result.impacts)
+            self._conclude(result)
         finally:
             rewrites.awaited_checks -= 1
 
@@ -55,9 +55,9 @@ class DeferredCheck:
             raise PluginLoadError("the plugin was changed again")
         self.findings = DeferredFindings(name, remaining=max(remaining, 1))
 
-    def _conclude(self, impacts: list[Impact]) -> None:
-        for impact in impacts:
+    def _conclude(self, result: ScanResult) -> None:
+        for impact in result.impacts:
             if impact.harms:
                 log.error("plugins.harmful", reason=str(impact))
-        rows = [ImpactRow(**asdict(impact)) for impact in impacts]
-        self.findings = DeferredFindings(self._plan.name, impacts=rows)
+        found = replace(self._plan, result=result).describe()
+        self.findings = DeferredFindings(found.name, impacts=found.impacts or [], invisible=found.invisible)

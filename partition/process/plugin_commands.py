@@ -164,8 +164,11 @@ class PluginCommands:
         is_poll = self._running.command.resume(message)
         if is_poll:
             return
-        if _urgency(change) > _urgency(self._running.change):  # its retry then gets through
-            self._running.command.cancel(PluginLoadError("a rollback has cancelled the check"))
+        is_attached = self._versions.current.plugin_set.find(change.name) is not None
+        if is_attached and _urgency(change) > _urgency(self._running.change):  # its retry then gets through
+            self._running.command.cancel(
+                PluginLoadError(f"a rollback has cancelled the check, to switch {change.name} first")
+            )
         self._refuse(message, self._busy_with(self._running))
 
     def _list(self, message: AdminRequest, request: ListGroupPlugins) -> None:

@@ -131,7 +131,7 @@ def test_the_group_of_a_corrected_canary_can_return_to_the_first_canary(game):
 @simulated
 def test_a_script_that_rolls_back_during_a_check_only_cancels_that_reload(game):
     def roll_back(risks) -> None:
-        with pytest.raises(AmbiguousRollback, match=r"from 1 \(\w{8}\) to 2 .* cancelled .* back, to 0 \("):
+        with pytest.raises(AmbiguousRollback, match=r"from 1 \(\w{8}\) to 2 .* cancelled .* too, with 0 \("):
             game.roll_back()
 
     with pytest.raises(TakenOver, match="cancelled this reload; nothing was changed"):

@@ -37,7 +37,7 @@ def load(ctx, me: Cart, ore: str = ""):
     me.ore = Ore(ore or me.ore)
     return {"ore": me.ore}
 """
-NEW = OLD.replace('"IRON"', '"IRON GOLD"')
+NEW = OLD.replace('"IRON"', '"IRON GOLD"').replace("Ore.IRON\n", "Ore.IRON\n    wheels: int = 4\n")
 
 
 def with_gold_in_all_carts(scenario: Callable[[Admin, pytest.MonkeyPatch], None]):
@@ -62,7 +62,9 @@ def with_gold_in_all_carts(scenario: Callable[[Admin, pytest.MonkeyPatch], None]
 @with_gold_in_all_carts
 def test_the_switch_follows_a_sample_but_all_harm_is_reported_and_stays_stored(admin, monkeypatch):
     approve = Mock()
-    (harm,) = roll_back_plugin(admin, "mine", allow_harm=True, approve=approve).harms
+    report = roll_back_plugin(admin, "mine", allow_harm=True, approve=approve)
+    assert not report.invisible, "only the sample cannot rule out that a readable cart has wheels"
+    (harm,) = report.harms
     (sampled,) = approve.call_args.args[0].harms
     assert sampled.count < harm.count == len(harm.affected) == CARTS
     assert "at least" not in harm.text

@@ -161,7 +161,7 @@ def with_deferred_findings(
         )
         return replace(switched, warnings=[*switched.warnings, warning])
     rows = {(row.text, row.noun): row for row in (*(switched.impacts or ()), *findings.impacts)}
-    return replace(switched, impacts=list(rows.values()))
+    return replace(switched, impacts=list(rows.values()), invisible=findings.invisible)
 
 
 def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:

@@ -144,14 +144,14 @@ def _choose_target(survey: Survey, cancelled: ChangeRecord | None, choose: Choos
     running = " and ".join(sorted(versions))
     if cancelled is not None:
         situation = describe_cancellation(cancelled)
-        advice = "Repeat the rollback only to go further back"
+        advice = "Repeat the rollback only to replace that too"
     elif _is_rollback_still_checking(survey):
         situation = "The last rollback has switched all its groups, and is completing its check."
-        advice = "Repeat it after that only to switch forward again"
+        advice = "Repeat it after that only to replace that version again"
     elif len(targets) == 1:
         return targets[0]
     elif choose is not None:
-        return targets[choose(f"To which version should {survey.name} return?", answers)]
+        return targets[choose(f"To which version should {survey.name} return? Enter its number", answers)]
     else:
         raise AmbiguousRollback(
             f"the groups have different previous versions of {survey.name}: {'; '.join(answers)}. Select the "
@@ -159,9 +159,9 @@ def _choose_target(survey: Survey, cancelled: ChangeRecord | None, choose: Choos
         )
     if choose is None:
         raise AmbiguousRollback(
-            f"{situation} Plugin {survey.name} runs {running}. {advice}, to {'; or to '.join(answers)}"
+            f"{situation} Plugin {survey.name} runs {running}. {advice}, with {'; or with '.join(answers)}"
         )
-    question = f"{situation}\nWhich version of {survey.name} should run?"
+    question = f"{situation}\nWhich version of {survey.name} should run? Enter its number"
     index = choose(question, [f"{running}, which runs now", *answers])
     return targets[index - 1] if index else NO_TARGET
 

@@ -82,6 +82,18 @@ class ListPlugins(Request[ClusterPlugins]):
     command = Command("plugin.list", RunsOn.GOSSIP, mutates=False)
 
 
+class InvisibleFieldRow(AdminRecord):
+    """An `InvisibleField`, with the `text` that explains it to the game's author."""
+
+    kind: str
+    field: str
+    objects: int | None
+    schema: int
+    successor: str
+    text: str
+    new_fields: tuple[str, ...] = fallback(())
+
+
 class ImpactRow(AdminRecord):
     """An `Impact`: stored data that a change deletes, harms or hides."""
 
@@ -103,6 +115,7 @@ class DeferredFindings(AdminRecord):
     remaining: int = 0
     """How many objects it has yet to test."""
     impacts: list[ImpactRow] = []
+    invisible: list[InvisibleFieldRow] = []
     problem: str = ""
 
 
@@ -136,18 +149,6 @@ class ListGroupPlugins(Request[GroupPlugins]):
 
 
 # --- changing plugins ---
-
-
-class InvisibleFieldRow(AdminRecord):
-    """An `InvisibleField`, with the `text` that explains it to the game's author."""
-
-    kind: str
-    field: str
-    objects: int | None
-    schema: int
-    successor: str
-    text: str
-    new_fields: tuple[str, ...] = fallback(())
 
 
 class ResetFieldRow(AdminRecord):

@@ -184,6 +184,13 @@ def test_a_rollback_cancels_a_scan(worker, monkeypatch):
     assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
 
 
+def test_a_mistyped_rollback_cancels_nothing(worker, monkeypatch):
+    monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
+    worker.ask_once(CHECK, NARROWED)
+    worker.ask_once(CHECK, "", "rollback", name="mien")
+    assert not worker.ask(CHECK, NARROWED).error
+
+
 def test_a_rollback_does_not_wait_for_a_migration_that_hangs(worker, monkeypatch):
     monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
     may_end = threading.Event()
