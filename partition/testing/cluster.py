@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import random
-import warnings
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
@@ -26,7 +25,6 @@ from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.cluster.messages import Image, OutputBatch, RequestKind
 from connserver.errors import PluginLoadError
 from connserver.limits import Limits
-from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.hello import read_build
 from connserver.protocol.ids import Groups, even_groups, local_of, parse_oid
 from connserver.protocol.model import Message, Value
@@ -53,7 +51,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
-from partition.testing.updates import Update, warn_only
+from partition.testing.updates import Update, issue_warnings
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
 from partition.versions.impact.detached_worlds import remember_detached_worlds
 
@@ -348,10 +346,10 @@ class Cluster:
 
     def use(
         self, deployed: Deployment | PluginTable, *, delete_data: bool = False, allow_harm: bool = False
-    ) -> list[InvisibleField]:
+    ) -> tuple[list[str], list[str]]:
         """Use other plugins; PluginLoadError, and nothing has changed, if a cluster would not go ahead.
 
-        Returns the stored fields that they do not show any more.
+        Returns what is left for `issue_warnings`: the stored fields that are now invisible, and notes.
         """
         former = self.deployed()
         running = self.plugins
@@ -364,10 +362,10 @@ class Cluster:
         self._deploy(deployed)
         try:
             scanned = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
-            for text in scanned.warnings:
-                warnings.warn(text, stacklevel=3)
-            for text in (*update.notes, *scanned.client_breaks):
-                warn_only(text)
+            notes = [*update.notes, *scanned.client_breaks]
+            if scanned.warnings:
+                issue_warnings(scanned.warnings, notes, stacklevel=4)
+                notes = []
         except (PluginLoadError, Warning):
             self._deploy(former)
             raise
@@ -379,7 +377,7 @@ class Cluster:
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return scanned.invisible
+        return [str(field) for field in scanned.invisible], notes
 
     def _await_rewrites(self, new: PluginTable) -> None:
         """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""

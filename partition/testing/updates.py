@@ -99,9 +99,19 @@ class Update:
         return replace(result, warnings=[*hidden, *self._warnings])
 
 
-def warn_only(text: str) -> None:
-    """Issue a warning that never becomes an error, which would stop a harmless change."""
+def issue_warnings(problems: Sequence[str], notes: Sequence[str], *, stacklevel: int) -> None:
+    """Warn of each problem. Notes alone never become an error, which would stop a harmless change.
+
+    The notes share the last warning, because `pytest.warns` raises any other one again under an `error`
+    filter. A later release's new note would otherwise fail a game's test.
+    """
+    for text in problems[:-1]:
+        warnings.warn(text, stacklevel=stacklevel)
+    if not problems and not notes:
+        return
     try:
-        warnings.warn(text, stacklevel=4)
+        warnings.warn("\n".join([*problems[-1:], *notes]), stacklevel=stacklevel)
     except UserWarning as warning:
+        if problems:
+            raise
         warnings.showwarning(warning, UserWarning, __file__, 0)

@@ -134,7 +134,8 @@ def test_a_timer_is_held_while_its_callback_takes_other_arguments() -> None:
     world.use([newer], allow_harm=True)
     world.advance(61)
     assert world.fields(ann)["gold"] == 100
-    world.use([plugin])
+    with pytest.warns(UserWarning, match="doze.hours"):
+        world.use([plugin])
     world.advance(1)
     assert world.fields(ann)["gold"] == 0
 

@@ -26,6 +26,8 @@ from partition.features.background.job_processes.messages import NearTimeout, St
 from partition.kernel.handlers.deadline import TimeLimits
 from partition.loading.loader import load_plugin, load_plugins
 from partition.testing import TestWorld
+from partition.versions.loading import LoadedPlugins
+from partition.versions.plugin_set import PluginSet
 from tests.support.cluster import wait_for
 from tests.support.promotion import Promoted
 
@@ -129,7 +131,7 @@ class Worker(Promoted):
         return result.code or result.error or result.value
 
     def reload(self, version: str) -> None:
-        self.active.use(Mock(table=load_plugins([self._write(version)]), time_limits=TimeLimits({}, 9)))
+        self.active.use(LoadedPlugins(PluginSet(), load_plugins([self._write(version)]), TimeLimits({}, 9)))
 
     @property
     def incident(self) -> str:

@@ -189,7 +189,8 @@ def test_members_are_renamed_and_fields_dropped() -> None:
     world = TestWorld([fleet(["ships", "old"], 1)])
     ann = world.login("ann")
     world.put(ann, ships=[{"price": 1}, {"price": 2}], old=[{"price": 3}])
-    world.use([fleet(["ships"], 2, Sale, renamed={"ships.*.price": "cost"}, dropped=["old"])])
+    with pytest.warns(UserWarning, match="deletes its values"):
+        world.use([fleet(["ships"], 2, Sale, renamed={"ships.*.price": "cost"}, dropped=["old"])])
     ann.call("fleet.add")
     assert world.fields(ann) == {"ships": [{"cost": 1}, {"cost": 2}, {"cost": 9}]}
     world.use([fleet(["ships", "old"], 2, Sale)])
