@@ -355,8 +355,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         yield Alert("calls-parked", f"group:{row.group}", text)
     if row.held_timers:
         text = (
-            f"Timers are overdue in group {row.group} because no attached plugin defines their "
-            "method or their map. They fire as soon as both are available."
+            f"Timers are overdue in group {row.group} because their method is quarantined or no attached "
+            "plugin defines it or their map. They fire as soon as both are available."
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
     yield from _transactions(row)

@@ -39,7 +39,7 @@ MIN_PARKED_PERIOD_S: Final = 60.0
 """A repeating timer goes on while it is parked, but not more often than this."""
 ROUNDING_S: Final = 0.001
 """Retries count in world time. One that came just before its period would be followed by a second run."""
-UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument"})
+UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument", "quarantined"})
 """The errors with which a timer counts as `held`."""
 
 
@@ -207,7 +207,7 @@ class TimerRuns:
 
     @property
     def held(self) -> int:
-        """How many timers are parked because their map or method is missing or changed."""
+        """How many timers are parked because their map or method is missing, changed or quarantined."""
         entries = self._outcomes.executor.retries.entries.values()
         return sum(
             type(each.work) is _DueTimer and each.failure.error.error in UNAVAILABLE for each in entries
