@@ -464,7 +464,7 @@ def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] =
     echo(f"{_describe_versions(report)}, in {report.took_ms} ms")
     if report.same:
         echo(f"group {', '.join(map(str, report.same))}: nothing to change")
-    if report.action == "rollback":
+    if report.action == "rollback" and not report.same:
         echo("Another rollback would switch forward again. To go further back, reload that version's folder.")
     if report.way_back:
         echo(f"A rollback is impossible once this version has written objects: {report.way_back}")

@@ -117,7 +117,7 @@ def describe_modified_sources(plugins: Sequence[PluginRow]) -> list[str]:
         except ClusterError as error:
             lines.append(f"{name}: {error}")
             continue
-        if any(plugin.folder == folder and plugin.digest != digest for plugin in plugins):
+        if not any(plugin.digest == digest for plugin in plugins):  # `status` shows a canary
             lines.append(
                 f"{folder} has changed since it was loaded; `cs-cluster plugin reload {name}` loads it"
             )

@@ -63,7 +63,7 @@ const Buttons = ({ plugin: { name, previous, isUniform }, refresh }) => {
   };
   const rollback = {
     title: `Roll ${name} back${target}?`, button: `Roll back${target}`, consents,
-    text: "This restores the version from before the last reload. A second rollback switches forward again.",
+    text: `This restores the version from before the last reload.${isUniform ? " A second rollback switches forward again." : ""}`,
   };
   const detach = {
     title: `Detach ${name}?`, button: `Detach ${name}`,
