@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import random
+import warnings
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
@@ -51,7 +52,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
-from partition.testing.updates import Update, issue_warnings
+from partition.testing.updates import Update, warn_only
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
 from partition.versions.impact.detached_worlds import remember_detached_worlds
 
@@ -346,10 +347,10 @@ class Cluster:
 
     def use(
         self, deployed: Deployment | PluginTable, *, delete_data: bool = False, allow_harm: bool = False
-    ) -> tuple[list[str], list[str]]:
+    ) -> list[str]:
         """Use other plugins; PluginLoadError, and nothing has changed, if a cluster would not go ahead.
 
-        Returns what is left for `issue_warnings`: the stored fields that are now invisible, and notes.
+        Returns a warning for each stored field that they do not show any more.
         """
         former = self.deployed()
         running = self.plugins
@@ -362,10 +363,10 @@ class Cluster:
         self._deploy(deployed)
         try:
             scanned = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
-            notes = [*update.notes, *scanned.client_breaks]
-            if scanned.warnings:
-                issue_warnings(scanned.warnings, notes, stacklevel=4)
-                notes = []
+            for text in scanned.warnings:
+                warnings.warn(text, stacklevel=3)
+            for text in (*update.notes, *scanned.client_breaks):
+                warn_only(text)
         except (PluginLoadError, Warning):
             self._deploy(former)
             raise
@@ -377,7 +378,7 @@ class Cluster:
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return [str(field) for field in scanned.invisible], notes
+        return update.invisible
 
     def _await_rewrites(self, new: PluginTable) -> None:
         """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""

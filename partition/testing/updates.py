@@ -51,7 +51,9 @@ class Update:
                 counts[kind].update(by_schema)
         old = declarations_of(running)
         missing = filter(None, (missing_migration(running, new, name) for name in new.plugins))
-        self.notes = [f"A rollback will be refused, because {each}." for each in missing]
+        self._doubts = [f"A rollback will be refused, because {each}." for each in missing]
+        self.invisible: list[str] = []
+        self.notes: list[str] = []
         """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
         if remembered:
@@ -90,28 +92,29 @@ class Update:
             if self._is_rollback:
                 harms.append(ROLLBACK_ADVICE)
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        self.notes += [
-            *(str(with_names(each, stores)) for each in result.impacts if not each.harms),
-            *(str(each) for each in result.dropped if DELETES_VALUES in each.text),
-            *result.warnings,
-        ]
+        harmless = [with_names(each, stores) for each in result.impacts if not each.harms]
+        self._doubts += [str(each) for each in harmless if each.asks]
+        self._doubts += [str(each) for each in result.dropped if DELETES_VALUES in each.text]
+        self.notes = [*(str(each) for each in harmless if not each.asks), *result.warnings]
+        self.invisible = [str(field) for field in result.invisible]
         hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]
-        return replace(result, warnings=[*hidden, *self._warnings])
+        problems = [*hidden, *self._warnings]
+        self._add_doubts(problems or self.invisible or self.notes)
+        return replace(result, warnings=problems)
+
+    def _add_doubts(self, texts: list[str]) -> None:
+        """Append the doubts to the last of these warnings, if there is one.
+
+        Under an `error` filter, `pytest.warns` raises any warning that it does not expect. A separate one
+        would therefore fail a game's test whenever a release learns to find something new.
+        """
+        if self._doubts:
+            texts[-1:] = ["\n".join([*texts[-1:], *self._doubts])]
 
 
-def issue_warnings(problems: Sequence[str], notes: Sequence[str], *, stacklevel: int) -> None:
-    """Warn of each problem. Notes alone never become an error, which would stop a harmless change.
-
-    The notes share the last warning, because `pytest.warns` raises any other one again under an `error`
-    filter. A later release's new note would otherwise fail a game's test.
-    """
-    for text in problems[:-1]:
-        warnings.warn(text, stacklevel=stacklevel)
-    if not problems and not notes:
-        return
+def warn_only(text: str) -> None:
+    """Issue a warning that never becomes an error, which would stop a harmless change."""
     try:
-        warnings.warn("\n".join([*problems[-1:], *notes]), stacklevel=stacklevel)
+        warnings.warn(text, stacklevel=4)
     except UserWarning as warning:
-        if problems:
-            raise
         warnings.showwarning(warning, UserWarning, __file__, 0)

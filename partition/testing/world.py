@@ -46,7 +46,6 @@ from partition.testing.overlap import Overlap
 from partition.testing.own_imports import imported_class, name_in_world
 from partition.testing.steps import Step
 from partition.testing.translation import members_of, translate
-from partition.testing.updates import issue_warnings
 from partition.testing.world_view import WorldView
 
 MAX_DELAY_S = 5.0
@@ -704,8 +703,8 @@ class TestWorld:
         """
         running = self._cluster.deployed()
         new = Deployment(plugins, running if isinstance(running, Deployment) else None, is_rollback=rollback)
-        invisible, notes = self._cluster.use(new, delete_data=delete_data, allow_harm=allow_harm)
-        issue_warnings(invisible, notes, stacklevel=3)
+        for invisible in self._cluster.use(new, delete_data=delete_data, allow_harm=allow_harm):
+            warnings.warn(invisible, stacklevel=2)
 
     def check(self) -> None:
         """Assert that no handler has failed and that the state is consistent.

@@ -222,7 +222,8 @@ def test_a_prize_waits_for_a_handler_whose_parameters_fit() -> None:
     with pytest.warns(UserWarning, match="best-"):
         world.use([broken])
     world.advance(2 * HOUR_S)
-    world.use([game()])
+    with pytest.warns(UserWarning, match="win.rank"):
+        world.use([game()])
     world.advance(2 * HOUR_S)
     assert prizes(world) == {"mallory": [1]}
 
