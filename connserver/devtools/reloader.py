@@ -17,12 +17,7 @@ from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.operations import ignore
-from connserver.admin.plugins.change import (
-    Change,
-    WorkerUnavailable,
-    all_groups,
-    running_plugins,
-)
+from connserver.admin.plugins.change import Change, WorkerUnavailable, all_groups, running_plugins
 from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Risks
 from connserver.admin.plugins.folders import pack_folder, plugin_name
 from connserver.admin.plugins.rollout import Rollout, roll_out

@@ -28,7 +28,7 @@ from connserver.cluster.admin_api.plugins import (
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.cluster.plugin_changes import WITHDRAWN, ChangeRecord, require_unfenced
+from connserver.cluster.plugin_changes import ChangeRecord, require_unfenced
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, PluginsChanged, Retryable
 from connserver.plugin.imports.packages import PluginPackage
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
@@ -214,11 +214,6 @@ class PluginCommands:
         self._require_unfenced(claim)
         if request.revision not in (None, self._versions.current.plugin_set.revision):
             raise PluginsChanged.because("the plugins were changed")
-        step = self._running
-        if step and step.change.record and claim.fences(step.change.record):
-            is_update = claim.action != "rollback" and claim.state != WITHDRAWN
-            if is_update and step.change.action == "rollback":
-                raise self._busy_with(step)
         group = active.primary.group
         self._versions.store_claim(claim, group.store, group.system_objects)
         self._end_fenced_step()

@@ -94,7 +94,7 @@ def refused_scope(run: Source, crashes: list[Suspect], *, by_address: bool) -> S
 
 
 def is_refused_for_everybody(crashes: list[Suspect]) -> bool:
-    """Whether these crashes of one handler show that it is broken, whoever calls it."""
+    """Whether these crashes of one handler show that it is broken for every caller."""
     recent = [crash for crash in crashes if crash.is_recent]
     if total(recent) < HANDLER_CRASHES:
         return False

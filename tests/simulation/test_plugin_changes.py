@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
+from msgspec.structs import replace
 
 from connserver.admin.backup.marks import Marked
 from connserver.admin.nodes.groups import split_group
 from connserver.admin.operations import Declined
-from connserver.admin.plugins import rollout
-from connserver.admin.plugins.change import TakenOver
+from connserver.admin.plugins import rollout, survey
+from connserver.admin.plugins.change import TakenOver, read_plugin_set
 from connserver.admin.plugins.claims import withdraw_if_unstarted
 from connserver.admin.plugins.operations import detach_plugin, reload_plugin, roll_back_plugin
 from connserver.admin.plugins.rollback_target import AmbiguousRollback
@@ -182,6 +183,21 @@ def test_a_canary_that_splits_during_its_question_covers_both_halves_and_asks_on
     assert game.reload("2", "1", approve=approve).groups == [1, 2]
     assert game.versions == ["1", "2", "2"]
     assert approve.call_count == 1
+
+
+@simulated
+def test_a_reload_does_not_disturb_a_rollback_that_a_worker_is_checking(game):
+    def busy(admin, group):
+        return replace(read_plugin_set(admin, group), is_changing=True)
+
+    def reload(risks) -> None:
+        with patch.object(survey, "read_plugin_set", busy), pytest.raises(ClusterError, match="in progress"):
+            game.reload("2")
+
+    steps = []
+    game.roll_back(approve=reload, show=steps.append)
+    assert steps.count("checking the rollback in group 0") == 1
+    assert game.versions == ["0", "0"]
 
 
 @simulated

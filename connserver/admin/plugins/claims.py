@@ -11,23 +11,12 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
-from connserver.admin.plugins.change import (
-    Change,
-    TakenOver,
-)
+from connserver.admin.plugins.change import Change, TakenOver, WorkerUnavailable
 from connserver.admin.plugins.consent import UNCHANGED
 from connserver.admin.plugins.rollback_target import Choose, RollbackChoice
 from connserver.admin.plugins.survey import Survey
-from connserver.cluster.plugin_changes import (
-    WITHDRAWN,
-    ChangeRecord,
-    ChangeRecords,
-)
-from connserver.errors import (
-    ClusterError,
-    PluginLoadError,
-    PluginsChanged,
-)
+from connserver.cluster.plugin_changes import WITHDRAWN, ChangeRecord, ChangeRecords
+from connserver.errors import ClusterError, PluginLoadError, PluginsChanged
 from connserver.protocol.ids import object_id
 
 MAX_CONFLICTS: Final = 100
@@ -76,6 +65,7 @@ class Claim:
             groups = self.rollback.remaining_groups(survey)
             version, digest = self.rollback.target
         else:
+            _refuse_during_rollback(survey)
             version = self._version
             digest = change.package.digest if change.package else ""
             groups = self._groups_without(digest, survey)
@@ -103,7 +93,9 @@ class Claim:
         digests = survey.digests
         done = {group for group in survey.selected if digests.get(group, "") == digest}
         is_first_attempt = self.record is None
-        if change.timeout_ms is not None and (survey.keeps_records or is_first_attempt):
+        keeps_code = self.record is not None and self.record.was_digest == digest
+        sets_options = keeps_code or change.timeout_ms is not None
+        if sets_options and (survey.keeps_records or is_first_attempt):
             options = change.folder, change.timeout_ms
             applied = survey.records.applied
             done &= {group for group, each in applied.items() if (each.folder, each.timeout_ms) == options}
@@ -131,6 +123,14 @@ def _read_name_and_version(change: Change) -> tuple[str, str]:
     return change.name or manifest.name, manifest.version
 
 
+def _refuse_during_rollback(survey: Survey) -> None:
+    """A claim would make a running rollback start its check over. One that is abandoned blocks nothing."""
+    other = survey.records.unfinished()
+    is_running = any(each.is_changing for each in survey.sets.values())
+    if other is not None and other.record.action == "rollback" and is_running:
+        raise WorkerUnavailable(f"the {other.record} is in progress; try again after it{UNCHANGED}")
+
+
 def _require_not_replaced(own: ChangeRecord, records: ChangeRecords) -> None:
     """Raise ClusterError if another command has cancelled a change, or has claimed the plugin for its own."""
     latest = max(records.all, key=lambda each: (each.number, each.state == WITHDRAWN), default=None)
@@ -153,7 +153,7 @@ def withdraw_if_unstarted(admin: Admin, name: str, own: ChangeRecord | None = No
         unfinished = survey.records.unfinished()
         if unfinished is None or unfinished.switched:
             return
-        if own is None or not unfinished.record.fences(own):
+        if own is None or unfinished.record.is_same_change(own):
             survey.withdraw(unfinished.record)
 
     with_current_plugins(admin, withdraw)

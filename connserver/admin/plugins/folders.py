@@ -11,12 +11,7 @@ from pathlib import Path
 
 from connserver import system
 from connserver.admin.client import Admin
-from connserver.admin.plugins.change import (
-    Change,
-    all_groups,
-    parse_groups,
-    running_plugins,
-)
+from connserver.admin.plugins.change import Change, all_groups, parse_groups, running_plugins
 from connserver.admin.plugins.consent import UNCHANGED
 from connserver.admin.plugins.group_checks import preview
 from connserver.cluster.admin_api.plugins import PluginRow

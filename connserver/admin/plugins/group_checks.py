@@ -13,11 +13,7 @@ from msgspec.structs import asdict, replace
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import Change, WorkerUnavailable, read_plugin_set, unchanged
 from connserver.admin.plugins.consent import UNCHANGED, Harm, Risks
-from connserver.admin.plugins.retries import (
-    call_with_progress,
-    wait_until_served,
-    with_retries,
-)
+from connserver.admin.plugins.retries import call_with_progress, wait_until_served, with_retries
 from connserver.admin.plugins.rewrites import wait_for_rewrites
 from connserver.admin.plugins.survey import Survey
 from connserver.admin.plugins.workers import ready_workers
@@ -31,11 +27,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginPlan,
 )
 from connserver.cluster.admin_api.status import GetStatus, Route
-from connserver.errors import (
-    ClusterError,
-    DeliversAgain,
-    StalePlan,
-)
+from connserver.errors import ClusterError, DeliversAgain, StalePlan
 from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.reset_fields import ResetField, distinct

@@ -15,11 +15,7 @@ from msgspec.structs import replace
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, ignore, operation
-from connserver.admin.plugins.change import (
-    Change,
-    all_groups,
-    parse_groups,
-)
+from connserver.admin.plugins.change import Change, all_groups, parse_groups
 from connserver.admin.plugins.consent import Approve, Harm, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
 from connserver.admin.plugins.retries import with_retries

@@ -10,14 +10,8 @@ from connserver.admin.plugins.change import TakenOver
 from connserver.admin.plugins.consent import UNCHANGED
 from connserver.admin.plugins.survey import Survey
 from connserver.admin.times import format_local_time
-from connserver.cluster.plugin_changes import (
-    ChangeRecord,
-    describe_groups,
-    describe_version,
-)
-from connserver.errors import (
-    ClusterError,
-)
+from connserver.cluster.plugin_changes import ChangeRecord, describe_groups, describe_version
+from connserver.errors import ClusterError
 
 Choose: TypeAlias = Callable[[str, Sequence[str]], int]
 """Asks a question, and returns the index of the chosen answer."""

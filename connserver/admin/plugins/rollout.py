@@ -21,11 +21,7 @@ from msgspec.structs import replace
 from connserver.admin.backup.marks import Marked, MarkedChange, mark_change
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
-from connserver.admin.plugins.change import (
-    Change,
-    TakenOver,
-    WorkerUnavailable,
-)
+from connserver.admin.plugins.change import Change, TakenOver, WorkerUnavailable
 from connserver.admin.plugins.claims import Claim, with_current_plugins
 from connserver.admin.plugins.consent import UNCHANGED, Approve, Risks, require_consent
 from connserver.admin.plugins.group_checks import (
@@ -42,18 +38,9 @@ from connserver.admin.plugins.survey import Survey
 from connserver.admin.plugins.switching import announce, preload, switch
 from connserver.admin.polling import until
 from connserver.admin.status import route_of
-from connserver.cluster.admin_api.plugins import (
-    CheckDepth,
-    PluginChanged,
-    PluginPlan,
-)
-from connserver.cluster.plugin_changes import (
-    describe_groups,
-)
-from connserver.errors import (
-    ClusterError,
-    OutcomeUnknown,
-)
+from connserver.cluster.admin_api.plugins import CheckDepth, PluginChanged, PluginPlan
+from connserver.cluster.plugin_changes import describe_groups
+from connserver.errors import ClusterError, OutcomeUnknown
 from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 

@@ -11,26 +11,11 @@ from msgspec.structs import replace
 
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import Change, all_groups, read_plugin_set, unchanged
-from connserver.admin.plugins.retries import (
-    with_retries,
-)
+from connserver.admin.plugins.retries import with_retries
 from connserver.admin.status import route_of
-from connserver.cluster.admin_api.plugins import (
-    GroupPlugins,
-    PluginRow,
-    RecordPluginChange,
-)
-from connserver.cluster.plugin_changes import (
-    EXCLUDED,
-    SELECTED,
-    WITHDRAWN,
-    ChangeRecord,
-    ChangeRecords,
-)
-from connserver.errors import (
-    ClusterError,
-    StalePlan,
-)
+from connserver.cluster.admin_api.plugins import GroupPlugins, PluginRow, RecordPluginChange
+from connserver.cluster.plugin_changes import EXCLUDED, SELECTED, WITHDRAWN, ChangeRecord, ChangeRecords
+from connserver.errors import ClusterError, StalePlan
 
 
 class Survey:
@@ -115,12 +100,11 @@ class Survey:
             timeout_ms=change.timeout_ms,
         )
         canary = records.canary()
-        if (
-            canary
-            and change.action == canary.record.action == "reload"
-            and canary.record.was_digest != digest
-        ):
-            first = canary.record  # a corrected canary starts from where the first one did
+        if canary is None or change.action != "reload":
+            return record
+        first = canary.record
+        if first.action == "reload" and first.was_digest != digest:
+            # A corrected canary starts from where the first one did.
             return replace(record, was=first.was, was_digest=first.was_digest, mark=first.mark)
         return record
 

@@ -15,11 +15,7 @@ from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import Change, unchanged
-from connserver.admin.plugins.retries import (
-    RETRY_INTERVAL_S,
-    call_with_progress,
-    with_retries,
-)
+from connserver.admin.plugins.retries import RETRY_INTERVAL_S, call_with_progress, with_retries
 from connserver.admin.plugins.workers import describe_loss, loss_advice, ready_workers, worker_of
 from connserver.admin.polling import attempts
 from connserver.admin.status import route_of
@@ -32,11 +28,7 @@ from connserver.cluster.admin_api.plugins import (
     PreloadPluginChange,
 )
 from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
-from connserver.errors import (
-    ClusterError,
-    OutcomeUnknown,
-    StalePlan,
-)
+from connserver.errors import ClusterError, OutcomeUnknown, StalePlan
 
 
 def preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: Callable[[str], None]) -> None:

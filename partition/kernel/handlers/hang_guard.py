@@ -1,4 +1,4 @@
-"""The interface through which a crash or hang is attributed to a handler, and to whoever caused its run.
+"""The interface through which a crash or hang is attributed to a handler, and to the cause of its run.
 
 `partition.serving.quarantine` implements it.
 """

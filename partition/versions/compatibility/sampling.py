@@ -15,7 +15,7 @@ SAMPLED_OBJECTS: Final = 1_000
 
 
 class Depth(StrEnum):
-    """How much a check reads of the values at risk. Those that are written meanwhile are always tested."""
+    """How much a check reads of the values at risk. Concurrent writes are always tested."""
 
     FULL = "full"
     NEEDED = "needed"
