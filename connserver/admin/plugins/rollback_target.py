@@ -67,6 +67,8 @@ class RollbackChoice:
         other = records.unfinished()
         if other is None or other.switched or other.record.action == "rollback":
             return
+        if other.record.was_digest == other.record.digest:
+            return  # it loads no other code, so there is nothing to regret
         if set(other.remaining).intersection(survey.selected):
             self.cancelled = other.record
             survey.withdraw(other.record)
