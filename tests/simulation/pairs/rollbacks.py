@@ -61,6 +61,8 @@ class RollbackOracle:
                 continue
             if other.operation.is_rollback:
                 return self._previous(other.started_at)
+            if self._history_until(other.started_at)[-1].versions == {other.operation.promise.value}:
+                continue  # it reloads what all groups were running
             return _last_common(self._history_until(started_at))
         return self._previous(started_at)
 
