@@ -30,8 +30,7 @@ _WALL_TIME: Final = re.compile(
 )
 _OFFSET: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?", re.IGNORECASE)
 _REGIONAL_DATE: Final = re.compile(r"\d\d?[/.-]\d\d?(?!\d)")
-_HISTORY_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}")
-"""The result of `format_time`, which is UTC without saying so."""
+_DAY_AFTER_CLOCK: Final = re.compile(r"^(.+?),? (today|yesterday|tomorrow)\b", re.IGNORECASE)
 _BOTH_ZONES: Final = re.compile(r"(?P<day>\S+) (?P<clock>\S+) (?P<zone>\S+) \((?P<utc>.+) UTC\)")
 """The result of `format_local_time`."""
 _OFFSET_UNIT: Final = timedelta(minutes=15)
@@ -70,11 +69,9 @@ def parse_time(text: str, now: datetime, zone: tzinfo | None = UTC) -> datetime:
         raise UnclearTime(f'is a whole day; add the time, as in "{text} 18:30"')
     if _REGIONAL_DATE.match(text):
         raise UnclearTime("is ambiguous; write a date as year-month-day, as in 2026-12-22 14:05")
-    if _HISTORY_TIME.fullmatch(text):
-        zone = UTC
     if match := _BOTH_ZONES.fullmatch(text):
         return _parse_both_zones(match, now)
-    match = _WALL_TIME.fullmatch(text)
+    match = _WALL_TIME.fullmatch(_DAY_AFTER_CLOCK.sub(r"\2 \1", text))
     if match and (match["rest"] or match["half"]):
         return _parse_wall_time(match, now, zone)
     return _parse_iso(text, now, zone)
@@ -174,9 +171,7 @@ def _only_moment(wall: datetime, zone: tzinfo | None, abbreviation: str = "") ->
     return moments[0].astimezone(UTC)
 
 
-def parse_past_time(
-    text: str, now: datetime | None = None, zone: tzinfo | None = UTC, tolerance_s: float = 0
-) -> datetime:
+def parse_past_time(text: str, now: datetime | None = None, zone: tzinfo | None = UTC) -> datetime:
     """Parse a time that must not be in the future. Raises ValueError with a message for the operator."""
     now = now or datetime.now(UTC)
     try:
@@ -189,12 +184,17 @@ def parse_past_time(
             f"{text!r} is not a valid time; use, for example, 2026-12-22 14:05, yesterday 18:30 or 14:05 "
             f"({now.astimezone(zone).tzname()}), or an age such as 90m, 2h or 3d"
         ) from None
-    if (moment - now).total_seconds() > tolerance_s:
+    if moment - now > timedelta(seconds=1):  # `backup list` rounds the present up
         raise ValueError(
             f"{shown} is in the future: it is {format_local_time(now, zone)}. If you meant another zone, "
             "add it, as in 14:05 Europe/Paris"
         )
     return moment
+
+
+def depends_on_zone(text: str, now: datetime) -> bool:
+    """Whether a valid time is neither an age nor names its zone."""
+    return parse_time(text, now, UTC) != parse_time(text, now, timezone(_OFFSET_UNIT))
 
 
 def format_local_time(moment: datetime, zone: tzinfo | None = None) -> str:
@@ -211,7 +211,7 @@ def format_local_time(moment: datetime, zone: tzinfo | None = None) -> str:
 
 
 def format_time(moment: datetime) -> str:
-    """Format a time in UTC, so that `parse_time` can read it again."""
+    """Format a time in UTC, to the millisecond. The caller adds the zone."""
     return moment.astimezone(UTC).replace(tzinfo=None).isoformat(" ", "milliseconds")
 
 

@@ -38,7 +38,9 @@ RecordT = TypeVar("RecordT")
 Column: TypeAlias = tuple[str, Callable[[RecordT], object]]
 """The title of a table column, and a function that returns its cell for a record."""
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print machine-readable JSON.")
+json_option = click.option(
+    "--json", "as_json", is_flag=True, is_eager=True, help="Print machine-readable JSON."
+)
 
 
 def escaped(text: str) -> str:

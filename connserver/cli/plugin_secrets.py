@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 COLUMNS: Final[Sequence[Column[SecretRow]]] = (
     ("name", lambda secret: secret.name),
-    ("updated (UTC)", lambda secret: f"{datetime.fromtimestamp(secret.updated, UTC):%Y-%m-%d %H:%M:%S}"),
+    ("updated", lambda secret: f"{datetime.fromtimestamp(secret.updated, UTC):%Y-%m-%d %H:%M:%S} UTC"),
 )
 
 

@@ -14,13 +14,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import click
 
 FunctionT = TypeVar("FunctionT", bound=Callable[..., object])
 
-yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+WAYS_BACK: Final = """\
+If something went wrong:
+  plugin rollback  Bad code: run the previous version, and keep the data.
+  undo             A bad player: revert only that player's actions.
+  restore          Bad or lost data: return the whole game to a backup."""
+WORDS_FOR_GOING_BACK: Final = frozenset(
+    {"back", "recover", "repair", "reset", "restore", "revert", "rewind", "roll-back", "rollback", "undo"}
+)
+
+yes_option = click.option("--yes", is_flag=True, is_eager=True, help="Do not ask for confirmation.")
 
 
 def dry_run_option(description: str, *, formerly: str = "") -> Callable[[FunctionT], FunctionT]:
@@ -28,8 +37,8 @@ def dry_run_option(description: str, *, formerly: str = "") -> Callable[[Functio
 
     def decorate(function: FunctionT) -> FunctionT:
         if formerly:
-            function = click.option(formerly, "dry_run", is_flag=True, hidden=True)(function)
-        return click.option("--dry-run", is_flag=True, help=description)(function)
+            function = click.option(formerly, "dry_run", is_flag=True, is_eager=True, hidden=True)(function)
+        return click.option("--dry-run", is_flag=True, is_eager=True, help=description)(function)
 
     return decorate
 
@@ -40,6 +49,13 @@ def hidden_alias(name: str, command: click.Command) -> click.Command:
     alias.name = name
     alias.hidden = True
     return alias
+
+
+def may_need_other_verb(error: click.ClickException, arguments: list[str]) -> bool:
+    """Whether a refused command line tried to take something back, and had more than a mistyped value."""
+    if isinstance(error, click.BadParameter) and not isinstance(error.param, click.Argument):
+        return False
+    return any(word.lstrip("-") in WORDS_FOR_GOING_BACK for word in arguments)
 
 
 def drop_hidden_suggestions(error: click.ClickException) -> None:

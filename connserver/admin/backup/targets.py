@@ -41,8 +41,7 @@ def target_time(
 def parse_time(text: str, now: float) -> float:
     """Parse a past time, by default in this computer's zone. Raises ClusterError."""
     try:
-        # The tolerance admits the present as `format_time` has rounded it.
-        return parse_past_time(text, datetime.fromtimestamp(now, UTC), None, tolerance_s=1).timestamp()
+        return parse_past_time(text, datetime.fromtimestamp(now, UTC), None).timestamp()
     except ValueError as error:
         raise ClusterError(str(error)) from None
 

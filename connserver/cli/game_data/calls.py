@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from datetime import datetime
 from functools import partial
 from typing import Final
 
@@ -20,8 +19,10 @@ from connserver.admin.calls import (
     retry_all_calls,
     retry_call,
 )
+from connserver.admin.times import iso_time
 from connserver.cli.confirmation import run_confirmed
 from connserver.cli.find import admin
+from connserver.cli.game_data.time_options import readable_time
 from connserver.cli.output import (
     Column,
     TerminalProgress,
@@ -52,7 +53,7 @@ COLUMNS: Final[list[Column[GroupCall]]] = [
 ]
 DISCARDED_COLUMNS: Final[list[Column[GroupCall]]] = [
     ("discarded", lambda call: call.call),
-    ("at", lambda call: f"{datetime.fromtimestamp(call.discarded_at).astimezone():%Y-%m-%d %H:%M}"),
+    ("at", lambda call: readable_time(iso_time(call.discarded_at))),
     ("handler", _handler),
     ("object", lambda call: f"{call.object} {call.object_name}".strip()),
     ("user", lambda call: call.user),

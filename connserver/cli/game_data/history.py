@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from connserver.admin.history.records import ChangeList, ChangeRow
 
 COLUMNS: Final[list[Column[ChangeRow]]] = [
-    ("time (UTC)", lambda change: readable_time(change.at)),
+    ("time", lambda change: readable_time(change.at)),
     ("by", lambda change: change.by or "server"),
     ("called", lambda change: change.called),
     ("object", lambda change: change.title),
@@ -36,7 +36,7 @@ def print_history(history: ChangeList | StoredObject, *, as_json: bool) -> None:
         if history.changes and history.more:
             echo("there are earlier changes; --limit shows more", err=True)
         elif history.complete_since:
-            echo(f"the history begins at {readable_time(history.complete_since)} UTC", err=True)
+            echo(f"the history begins at {readable_time(history.complete_since)}", err=True)
 
 
 def print_changes(changes: Iterable[ChangeRow]) -> None:

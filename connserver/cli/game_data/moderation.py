@@ -28,7 +28,7 @@ MODERATOR_NAME: Final = "operator"
 """What a penalty records as its author. The game can read it, so it is not the name of a system account."""
 PARTICIPLES: Final = {"ban": "banned", "mute": "muted"}
 COLUMNS: Final[list[Column[Case[str]]]] = [
-    ("last (UTC)", lambda case: readable_time(_latest_report(case).at)),
+    ("last", lambda case: readable_time(_latest_report(case).at)),
     ("user", lambda case: case.name),
     ("reports", lambda case: case.count),
     ("by", lambda case: _latest_report(case).by),
@@ -201,7 +201,7 @@ def _print_imposed(penalty: Penalty[str], *, as_json: bool) -> None:
     if as_json:
         print_json(penalty)
     else:
-        end = f"until {readable_time(penalty.until)} UTC" if penalty.until else "permanently"
+        end = f"until {readable_time(penalty.until)}" if penalty.until else "permanently"
         echo(f"{penalty.user}: {PARTICIPLES[penalty.penalty]} {end}")
 
 

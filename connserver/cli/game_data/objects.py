@@ -24,7 +24,7 @@ from connserver.cli import output
 from connserver.cli.find import admin
 from connserver.cli.game_data.history import print_history
 from connserver.cli.game_data.past import past_admin, past_options
-from connserver.cli.game_data.time_options import PastTime
+from connserver.cli.game_data.time_options import HISTORY_TIME
 from connserver.cli.host.backup_source import Selection
 from connserver.cli.output import TerminalProgress, echo, json_option, on_one_line, print_json
 from connserver.cli.vocabulary import hidden_alias
@@ -212,7 +212,7 @@ def call_command(context: click.Context, object_: str, method: str, fields: str,
 
 @object_command.command("history")
 @click.argument("oid")
-@click.option("--at", type=PastTime(), help="Show the object as it was at this time.")
+@click.option("--at", type=HISTORY_TIME, help="Show the object as it was at this time.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 10_000),
@@ -227,7 +227,7 @@ def history_command(context: click.Context, oid: str, at: str | None, limit: int
 
     Lists who changed the object OID, when, and how. Requires `history_days` under [storage].
 
-    TIME is either a UTC time, such as "2026-12-22 14:05" or 14:05, or an age, such as 90m, 2h or 3d.
+    TIME is like 2h, 14:05 or "yesterday 6pm UTC". The default zone is this computer's, but UTC in scripts.
 
     \b
     Examples:

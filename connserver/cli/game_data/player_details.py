@@ -106,7 +106,7 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
         penalties = [_describe_penalty(row) for row in details.penalties if row.penalty == name]
         yield name, "; ".join(penalties) or "none"
     for identity in details.identities:
-        since = f", linked {readable_time(identity.linked_at)} UTC" if identity.linked_at else ""
+        since = f", linked {readable_time(identity.linked_at)}" if identity.linked_at else ""
         yield "identity", f"{identity.provider} {identity.subject}{since}"
     for avatar in details.avatars:
         yield "avatar", f"{avatar.oid} in {avatar.zone or f'{avatar.world}, offline'}"
@@ -115,13 +115,9 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
     for row in (*details.purchases, *details.refusals):
         purchase = json.dumps(row.purchase, ensure_ascii=False, default=json_default)
         remarks = f" ({row.remarks})" if row.remarks else ""
-        yield "purchase", f"{readable_time(row.at)} UTC {purchase} {row.state}{remarks}"
+        yield "purchase", f"{readable_time(row.at)} {purchase} {row.state}{remarks}"
 
 
 def _describe_penalty(row: PenaltyRow) -> str:
-    end = (
-        f"{'until' if row.is_active else 'ended'} {readable_time(row.until)} UTC"
-        if row.until
-        else "permanent"
-    )
+    end = f"{'until' if row.is_active else 'ended'} {readable_time(row.until)}" if row.until else "permanent"
     return f"{end}, by {row.by}" + (f": {row.because}" if row.because else "")

@@ -39,7 +39,7 @@ MAX_FILE_BYTES: Final = 64 * 2**20
 MAX_FAILURES: Final = 5
 """After this many in a row, the store or the cluster is down."""
 COLUMNS: Final[list[Column[SaleRow]]] = [
-    ("time (UTC)", lambda row: readable_time(row.at) if row.at else ""),
+    ("time", lambda row: readable_time(row.at) if row.at else ""),
     ("store", lambda row: row.store),
     ("order", lambda row: " = ".join(dict.fromkeys((row.order_number, row.id)))),
     ("product ID", lambda row: row.product),

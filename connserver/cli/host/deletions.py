@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
 yes_option = click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation if the change deletes data."
+    "--yes", is_flag=True, is_eager=True, help="Do not ask for confirmation if the change deletes data."
 )
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from functools import wraps
 from typing import Any, cast
 
 import click
 
 from connserver.cli.confirmation import at_terminal, choose
+from connserver.cli.game_data.time_options import PastTime
 from connserver.cli.output import echo, on_one_line
 from connserver.cli.vocabulary import FunctionT
-from connserver.errors import ClusterError
 
 
 def refuse_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str:
@@ -22,16 +21,8 @@ def refuse_empty(context: click.Context, parameter: click.Parameter, value: str 
 
 
 def _pin_time(context: click.Context, parameter: click.Parameter, value: str | None) -> str:
-    from datetime import UTC, datetime
-
-    from connserver.admin.backup.targets import parse_time
-
-    if not (text := refuse_empty(context, parameter, value)):
-        return ""
-    try:
-        return datetime.fromtimestamp(parse_time(text, time.time()), UTC).isoformat()
-    except ClusterError as error:
-        raise click.BadParameter(str(error)) from None
+    text = refuse_empty(context, parameter, value)
+    return PastTime().convert(text, parameter, context) if text else ""
 
 
 def can_ask() -> bool:

@@ -4,6 +4,7 @@ import { to } from "./address.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
 import { ActionButton } from "./question.js";
+import { formatTime } from "./words.js";
 
 const Assign = ({ entry, refresh }) => {
   const ask = {
@@ -22,7 +23,7 @@ const isOwed = ({ type, state }) => ["payment", "refund"].includes(type) && ["fa
 const rowOf = (entry, refresh) => ({
   key: entry.id,
   cells: [
-    new Date(1000 * entry.at).toLocaleString(),
+    formatTime(1000 * entry.at),
     `${entry.type}:${entry.source}`,
     entry.user ? html`<a href=${to(["players", entry.user])}>${entry.user}</a>` : entry.object_name || entry.object,
     entry.reference,

@@ -44,14 +44,15 @@ export const ago = (iso, now = Date.now()) => {
   return seconds >= 60 ? `${age(seconds)} ago` : "just now";
 };
 
-/** A time of today as "14:05:09", an earlier one as "22 Dec, 14:05:09", in the time zone of the browser. */
+/** A time of today as "14:05:09 UTC+01:00", in the browser's zone, and any other with its date. Commands accept both. */
 export const formatTime = (iso, now = new Date()) => {
   const date = new Date(iso);
   if (Number.isNaN(date.getTime())) return String(iso);
-  const time = date.toLocaleTimeString("en-GB");
-  return date.toDateString() === now.toDateString()
-    ? time
-    : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, ${time}`;
+  const offsetMs = -60_000 * date.getTimezoneOffset();
+  const [day, clock] = new Date(date.getTime() + offsetMs).toISOString().split(/[T.]/);
+  const offset = (offsetMs < 0 ? "-" : "+") + new Date(Math.abs(offsetMs)).toISOString().slice(11, 16);
+  const time = `${clock} UTC${offsetMs ? offset : ""}`;
+  return date.toDateString() === now.toDateString() ? time : `${day} ${time}`;
 };
 
 /** Formats a value on one line, truncated to `chars`. */

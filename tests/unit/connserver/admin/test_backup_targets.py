@@ -12,6 +12,8 @@ from click.testing import CliRunner
 
 from connserver.admin.backup.targets import format_time, parse_time
 from connserver.admin.times import parse_past_time
+from connserver.cli import group
+from connserver.cli.game_data.time_options import readable_time
 from connserver.cli.host.moments import moment_options
 from connserver.errors import ClusterError
 
@@ -59,7 +61,10 @@ def move_to() -> Iterator[Callable[[str], None]]:
         ("2025-10-26 02:30 CEST", "10-26 00:30"),
         ("2025-10-26 02:30 CET", "10-26 01:30"),
         ("20251101T040000Z", "11-01 04:00"),
-        ("2025-11-01 04:00:00.250", "11-01 04:00:00.250"),  # as the history prints it
+        ("2025-11-01 04:00:00.250", "11-01 03:00:00.250"),
+        ("18:30 yesterday", "11-03 17:30"),
+        ("6 pm, Yesterday UTC", "11-03 18:00"),
+        ("9:00 UTC today", "11-04 09:00"),
     ],
 )
 def test_times_as_people_type_them(text: str, expected: str) -> None:
@@ -98,7 +103,7 @@ def test_a_printed_time_includes_its_moment_in_any_zone(reader: str, move_to: Ca
         assert 0 <= parse_time(text, NOW + 0.3) - moment < 1
 
 
-def test_undo_and_the_history_still_default_to_utc() -> None:
+def test_operations_default_to_utc() -> None:
     assert parse_past_time("2025-07-01 14:05").timestamp() == utc("07-01 14:05")
 
 
@@ -107,3 +112,69 @@ def test_the_option_pins_the_zone_and_refuses_an_empty_value() -> None:
     assert CliRunner().invoke(command, []).output == "['', '']\n"
     assert "2025-07-01T12:05:00+00:00" in CliRunner().invoke(command, ["--at", "2025-07-01 14:05"]).output
     assert "it is empty" in CliRunner().invoke(command, ["--at", ""]).output
+
+
+HISTORY_COMMANDS = [
+    "undo --since",
+    "user history ann --since",
+    "user history ann --at",
+    "object history a:b --at",
+]
+BACKUP_COMMANDS = ["restore --at", "up --at", "deploy a@b --at", "backup extract --at", "user show ann --at"]
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("connserver.system.is_terminal", lambda stream: True)
+
+
+def read(line: str, text: str, *flags: str) -> float:
+    """Return the time that a command receives, without running it."""
+    words = line.split()
+    command = group
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(group), words.pop(0))
+    options = command.make_context("", [*words, text, *flags]).params
+    return datetime.fromisoformat(options[words[-1].lstrip("-")]).timestamp()
+
+
+@pytest.mark.parametrize("command", HISTORY_COMMANDS + BACKUP_COMMANDS)
+def test_a_typed_time_means_the_same_in_every_command(command, terminal, capsys) -> None:
+    for fraction in ("", ".12", ".120", ".120000"):
+        assert read(command, f"2025-07-01 14:05:00{fraction}") == utc(f"07-01 12:05:00{fraction}")
+        assert "14:05:00 CEST (12:05:00 UTC)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", HISTORY_COMMANDS + BACKUP_COMMANDS)
+def test_a_script_keeps_its_zone_and_is_told(command, capsys) -> None:
+    is_utc = command in HISTORY_COMMANDS
+    assert read(command, "2025-07-01 14:05") == utc("07-01 14:05" if is_utc else "07-01 12:05")
+    assert ("read as UTC" in capsys.readouterr().err) == is_utc
+    for fraction in (".12", ".120"):
+        assert read(command, f"2025-07-01 14:05:00{fraction}") == utc("07-01 14:05:00.120")
+
+
+@pytest.mark.parametrize(
+    ("command", "flag"),
+    [
+        ("undo --since", "--yes"),
+        ("undo --since", "--dry-run"),
+        ("restore --at", "--json"),
+        ("up --at", "--yes"),
+    ],
+)
+def test_a_script_may_run_at_a_terminal(command, flag, terminal) -> None:
+    assert read(command, "2025-07-01 14:05:00.120", flag) == utc("07-01 14:05:00.120")
+
+
+@pytest.mark.parametrize("moment", ["10-26 00:30:00", "10-26 01:30:00.120"])
+def test_a_time_from_a_table_is_the_same_everywhere(moment, terminal, move_to, capsys) -> None:
+    with click.Context(group) as context:
+        for_person = readable_time(f"2025-{moment}Z")
+        context.params["yes"] = True
+        for_script = readable_time(f"2025-{moment}Z")
+    assert " 02:30:00" in for_person
+    move_to("JST-9")
+    for command in HISTORY_COMMANDS + BACKUP_COMMANDS:
+        assert read(command, for_person) == read(command, for_script) == utc(moment)
+    assert not capsys.readouterr().err
