@@ -20,6 +20,7 @@ import click
 import connserver
 from connserver import system
 from connserver.cli.output import echo, escaped
+from connserver.cli.vocabulary import WAYS_BACK, drop_hidden_suggestions, may_need_other_verb
 
 FIRST_COMMANDS: Final = {
     "new": "Create a game: plugin, test, cluster.toml and web client.",
@@ -44,11 +45,14 @@ SECTIONS: Final = {
         "types": "connserver.cli.development.types",
         "check": "connserver.cli.check",
         "docs": "connserver.cli.development.manual",
+        "reset": "connserver.cli.host.reset",
     },
     "Run": {
         "up": "connserver.cli.host.up",
         "down": "connserver.cli.host.down",
         "deploy": "connserver.cli.deploy",
+        "backup": "connserver.cli.host.backup",
+        "restore": "connserver.cli.host.restore",
         "apply": "connserver.cli.host.apply",
         "config": "connserver.cli.host.config",
         "files": "connserver.cli.web_files",
@@ -81,19 +85,14 @@ SECTIONS: Final = {
         "undo": "connserver.cli.game_data.undo",
         "parked": "connserver.cli.game_data.calls",
     },
-    "Scale": {
+    "Nodes": {
         "node": "connserver.cli.nodes",
         "storage": "connserver.cli.host.storage",
         "gateway": "connserver.cli.gateway",
         "group": "connserver.cli.groups",
         "balance": "connserver.cli.failover",
         "failover": "connserver.cli.failover",
-    },
-    "Recover": {
-        "backup": "connserver.cli.host.backup",
-        "restore": "connserver.cli.host.restore",
         "recover": "connserver.cli.recover",
-        "reset": "connserver.cli.host.reset",
     },
     "Load tests": {
         "bench": "connserver.cli.development.benchmark",
@@ -141,9 +140,10 @@ class LazyGroup(click.Group):
         """Describe the first commands and name the others by topic, without importing any."""
         with formatter.section("Start with these"):
             formatter.write_dl(list(FIRST_COMMANDS.items()))
+        formatter.write(f"\n{WAYS_BACK}\n")
         rows = []
         for topic, commands in SECTIONS.items():
-            names = [name for name in commands if name not in FIRST_COMMANDS]
+            names = [name for name in commands if name not in (*FIRST_COMMANDS, "undo", "restore")]
             rows.append((topic, " ".join(names)))
         with formatter.section("More commands"):
             formatter.write_dl(rows)
@@ -200,11 +200,11 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
     except click.ClickException as error:
-        from connserver.cli.vocabulary import drop_hidden_suggestions
-
         drop_hidden_suggestions(error)
         error.show(file := StringIO())
         echo(file.getvalue(), nl=False, err=True)
+        if may_need_other_verb(error, arguments):
+            echo(f"\n{WAYS_BACK}", err=True)
         sys.exit(error.exit_code)
     except BrokenPipeError:
         # The reader of our output, such as `head`, has exited. Closing stdout at exit would fail again.

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
     from connserver.config.developer import Developer
 
-NEVER_GUESSING: Final = frozenset({"bench", "dev", "down", "drill", "reset", "restore", "test", "up"})
+NEVER_GUESSING: Final = frozenset({"bench", "dev", "down", "drill", "reset", "test", "up"})
 """Commands that a developer types in a game's directory, and that must not hit a service from a wrong one."""
-ONLY_IN_PLACE: Final = NEVER_GUESSING - {"dev"}
+ONLY_IN_PLACE: Final = (NEVER_GUESSING | {"restore"}) - {"dev"}
 """Commands that do not use a parent directory's cluster.toml either. `dev` cannot harm a running cluster."""
 FOR_ANY_RELEASE: Final = frozenset(
     {"backup", "check", "down", "dump", "logs", "status", "upgrade"}  # what an operator needs to upgrade
@@ -57,9 +57,11 @@ def _implied_file(root: click.Context, missing: str) -> Path:
 
     is_default = root.get_parameter_source("cluster") is click.core.ParameterSource.DEFAULT
     files = [unit.cluster_file for unit in manageable_services()] if is_default else []
-    if len(files) == 1 and root.invoked_subcommand not in NEVER_GUESSING:
+    enclosing = _enclosing_file() if is_default else None
+    may_mean_other_game = root.invoked_subcommand == "restore" and enclosing not in (None, *files)
+    if len(files) == 1 and root.invoked_subcommand not in NEVER_GUESSING and not may_mean_other_game:
         return files[0]
-    if is_default and (enclosing := _enclosing_file()):
+    if enclosing:
         if root.invoked_subcommand not in ONLY_IN_PLACE:
             return enclosing
         raise ClusterError(

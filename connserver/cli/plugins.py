@@ -303,7 +303,8 @@ def rollback_command(
 ) -> None:
     """Roll plugin NAME back to the version before its last reload.
 
-    This also ends a canary or an unfinished reload. A second rollback switches forward again.
+    This also ends a canary or an unfinished reload. A second rollback switches forward again. What the bad
+    version did to the data stays; `cs-cluster restore --before update` takes that back too.
 
     If that version cannot read some stored values, the command lists the affected players and needs
     confirmation. With --allow-harm, it switches at once and lists them afterwards; their values stay stored.
@@ -466,6 +467,7 @@ def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] =
         echo(f"group {', '.join(map(str, report.same))}: nothing to change")
     if report.action == "rollback" and not report.same:
         echo("Another rollback would switch forward again. To go further back, reload that version's folder.")
+        echo("If the update has damaged data, `cs-cluster restore --before update` takes that back too.")
     if report.way_back:
         echo(f"A rollback is impossible once this version has written objects: {report.way_back}")
     for line in (*_describe_effects(report), *warnings):

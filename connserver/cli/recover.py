@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from connserver.admin.host.deletions import counting
-from connserver.admin.recovery.recover import PartlyRecovered, Recovered, RecoveryPlan, recover
+from connserver.admin.recovery.recover import PartlyRecovered, Recovered, RecoveryPlan, plan_recovery, recover
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.cli.vocabulary import WAYS_BACK, dry_run_option
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.outage import find_outage
 from connserver.errors import ClusterError, StorageError
@@ -19,6 +20,8 @@ from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
+
+NOTHING_TO_RECOVER: Final = f"no group needs a new era\n\n{WAYS_BACK}"
 
 
 @click.command("recover")
@@ -33,6 +36,7 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Use each group's newest data instead of rolling back to a point in time common to all groups.",
 )
+@dry_run_option("Print what may be lost, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation; accept possible data loss.")
 @json_option
 @click.pass_context
@@ -43,10 +47,13 @@ def recover_command(
     node: str | None,
     from_archive: bool,
     newest: bool,
+    dry_run: bool,
     yes: bool,
     as_json: bool,
 ) -> None:
     """Recover groups whose write-ahead logs were lost on a majority of their replicas.
+
+    Run it when an alert says so. It reads no backup: for bad or lost data, use `cs-cluster restore`.
 
     Compares the logs on all nodes, picks the best one (or the archive in PostgreSQL if there is none), and
     shows what may be lost. After you confirm, the group resumes from that source in a new era, and all its
@@ -68,9 +75,14 @@ def recover_command(
       cs-cluster recover --all --from n1
     """
     if bool(groups) == every:
-        raise click.UsageError("name the groups, or use --all")
+        raise click.UsageError(
+            "`recover` restarts groups that lost their logs; name the groups, or use --all"
+        )
     if node is not None and from_archive:
         raise click.UsageError("--from and --archive cannot be used together")
+    if dry_run and as_json:
+        raise click.UsageError("--dry-run and --json cannot be used together")
+    warn = partial(echo, err=True)
 
     def approve(plan: RecoveryPlan) -> None:
         if not as_json or not yes:
@@ -80,16 +92,19 @@ def recover_command(
     with admin(context) as cluster:
         if not as_json and (outage := find_outage(cluster.call(GetStatus()))):
             echo(f"{outage.headline}: {outage.cause}.", err=True)
+        if dry_run:
+            plan = plan_recovery(cluster, groups, node, from_archive, newest, warn)
+            lines = [*_describe_plan(cluster.config, plan), _question(plan)]
+            echo("\n".join(lines) if plan.sources else NOTHING_TO_RECOVER)
+            return
         try:
-            result = recover(
-                cluster, groups, node, from_archive, newest, approve=approve, warn=partial(echo, err=True)
-            )
+            result = recover(cluster, groups, node, from_archive, newest, approve=approve, warn=warn)
         except PartlyRecovered as error:
             _print_result(error.result, as_json)
             raise
     _print_result(result, as_json)
     if not result.groups and not as_json:
-        echo("no group needs a new era")
+        echo(NOTHING_TO_RECOVER)
 
 
 def _print_result(result: Recovered, as_json: bool) -> None:

@@ -187,7 +187,10 @@ class PluginSet(Struct, frozen=True):
         """
         plugin = self._attached(name)
         if plugin.previous is None:
-            raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
+            raise PluginLoadError(
+                f"plugin {name} has no previous version, because it was never reloaded; to take the data "
+                "back, use `cs-cluster restore`, or `cs-cluster undo` for one player"
+            )
         target = plugin.stored(digest) if digest else plugin.previous
         if target is None or target == plugin.chosen:
             raise PluginLoadError(

@@ -341,7 +341,7 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
     if not storage.history_days:
         raise FeatureOff(
             f"the change history is disabled: set history_days under [storage] in {admin.config.file}, and "
-            "run `cs-cluster apply`"
+            "run `cs-cluster apply`. Earlier changes can only be taken back with `cs-cluster restore`"
         )
     dsn = external_dsn(admin.config) or embedded_dsn(admin.locations.storage_dir)
     positions = [admin.call(GetLogPosition(group=group)).op for group in admin.groups]

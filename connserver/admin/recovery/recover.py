@@ -100,20 +100,8 @@ def recover(
     approve = ask_once(approve)
 
     def agree() -> RecoveryPlan:
-        survey = Survey(admin, warn)
-        survey.refuse_isolated_node()
-        survey.await_starting_database()
-        owner = survey.foreign_owner(groups[0] if groups else 0)
-        is_foreign = owner is not None
-        if is_foreign and groups:
-            raise ClusterError(
-                "the archive has a different cluster id, and can only be taken over as a whole: use --all"
-            )
-        sources, rewind = _choose_state(
-            admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
-        )
-        plan = RecoveryPlan(sources, owner, rewind, can_tear_transactions=not rewind.is_consistent)
-        if sources:
+        plan = plan_recovery(admin, groups, node, from_archive, newest, warn)
+        if plan.sources:
             approve(plan)
             admin.check_stamp()  # the steps carry no stamp, because each new era would make it stale
         return plan
@@ -134,6 +122,30 @@ def recover(
     if plan.rewind.rewinds:
         return result
     return _release_loans(admin, result, warn)
+
+
+def plan_recovery(
+    admin: Admin,
+    groups: Sequence[int],
+    node: str | None,
+    from_archive: bool,
+    newest: bool,
+    warn: Callable[[str], None],
+) -> RecoveryPlan:
+    """Return what `recover` would do, and change nothing."""
+    survey = Survey(admin, warn)
+    survey.refuse_isolated_node()
+    survey.await_starting_database()
+    owner = survey.foreign_owner(groups[0] if groups else 0)
+    is_foreign = owner is not None
+    if is_foreign and groups:
+        raise ClusterError(
+            "the archive has a different cluster id, and can only be taken over as a whole: use --all"
+        )
+    sources, rewind = _choose_state(
+        admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
+    )
+    return RecoveryPlan(sources, owner, rewind, can_tear_transactions=not rewind.is_consistent)
 
 
 def _require_game(admin: Admin, warn: Callable[[str], None]) -> None:

@@ -285,7 +285,8 @@ def _refuse_healthy(
     if has_majority:
         raise ClusterError(
             f"a majority of the nodes of group {group} has its log ({', '.join(with_log)}), so there is "
-            "nothing to recover; if it is not served, `cs-cluster status` shows why"
+            "nothing to recover; if it is not served, `cs-cluster status` shows why. For bad or lost data, "
+            "use `cs-cluster restore`"
         )
     if not without_log:
         if any(state.needs_recovery for state in states):

@@ -14,6 +14,7 @@ from connserver.cli.find import load
 from connserver.cli.host.backup_source import Selection, config_for, private_folder, selected_file
 from connserver.cli.host.moments import moment_options
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
+from connserver.cli.vocabulary import WORDS_FOR_GOING_BACK
 from connserver.util.quantities import counted, data_size
 
 if TYPE_CHECKING:
@@ -46,8 +47,8 @@ def backup_command(
     """Write a backup to FILE: all objects, users and rooms, the plugin code, the settings and the web files.
 
     The cluster stays online. The backup is a consistent snapshot taken after the command started. A backup of
-    a stopped cluster contains every change, or the command fails. Restore it on any machine with `cs-cluster
-    up --from FILE`.
+    a stopped cluster contains every change, or the command fails. Load it with `cs-cluster restore --from
+    FILE`, or on a new machine with `cs-cluster up --from FILE`.
 
     Only you can read the file. An earlier backup in FILE is replaced once the new one is complete; any other
     file is never overwritten. If FILE is a directory, the backup gets a new file in it.
@@ -108,6 +109,8 @@ def _warn_if_misread(file: str) -> None:
 
     if _ELSEWHERE.match(file):
         advice = "To keep backups on another machine, set `copy_to` under [backup]."
+    elif file in WORDS_FOR_GOING_BACK:
+        advice = "To load a backup, run `cs-cluster restore`."
     elif file.isalpha() and (actions := get_close_matches(file, ("list", "check", "extract"))):
         advice = f"Did you mean `cs-cluster backup {actions[0]}`?"
     else:

@@ -331,6 +331,14 @@ class TestRecover:
         lost.move(1, "n1")
         result = run("recover", "--all", "--yes")
         assert result.exit_code == 0 and "no group needs a new era" in result.output
+        assert "Bad or lost data" in result.output
+        assert run("recover", "--all", "--dry-run").output == result.output
+
+    def test_a_dry_run_prints_the_plan_and_begins_no_era(self, lost: FakeCluster) -> None:
+        result = run("recover", "1", "--dry-run", "--yes")
+        assert result.exit_code == 0
+        assert "group 1 from " in result.output
+        assert lost.routes[1]["state"] == "unavailable"
 
     @pytest.mark.parametrize("state", ["starting", "unavailable"])
     def test_it_fails_if_the_game_stays_down(self, cluster: FakeCluster, state: str) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from connserver.cli.find import load
 from connserver.cluster.feature_levels import LEVEL_FILE, OLDEST
+from connserver.config.service_unit import ServiceUnit
 from connserver.errors import ClusterError
 from tests.support.status import cluster_status
 
@@ -75,3 +76,17 @@ def test_the_file_of_another_account_is_ignored(game: Path, monkeypatch: pytest.
     monkeypatch.setattr("connserver.system.user_id", lambda: game.stat().st_uid + 1)
     with pytest.raises(ClusterError, match="does not exist"):
         load(context_of("dev"))
+
+
+def test_restore_finds_the_only_service_except_inside_another_game(
+    game: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (file := game / "served.toml").write_text('[cluster]\nname = "served"\n')
+    unit = ServiceUnit("connserver-served", Path("python"), file, game / "state", "served")
+    monkeypatch.setattr("connserver.config.service_unit.manageable_services", lambda: [unit])
+    with pytest.raises(ClusterError, match="run this command in"):
+        load(context_of("restore"))
+    (game / "cluster.toml").unlink()
+    assert load(context_of("restore")).cluster.name == "served"
+    with pytest.raises(ClusterError, match="services run"):
+        load(context_of("reset"))
