@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from connserver.cli.confirmation import at_terminal, confirm
-from connserver.cli.host.moments import can_ask, moment_options, refuse_empty
+from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import dry_run_option, yes_option
 
@@ -27,6 +27,7 @@ from connserver.cli.vocabulary import dry_run_option, yes_option
     "scheduled backups.",
 )
 @moment_options
+@leave_out_option
 @click.option(
     "--force",
     is_flag=True,
@@ -61,6 +62,7 @@ def deploy_command(
     at: str,
     before: str,
     cluster_id: str,
+    leave_out: tuple[str, ...],
     force: bool,
     allow_deletion: bool,
     allow_harm: bool,
@@ -92,7 +94,7 @@ def deploy_command(
       cs-cluster deploy root@play.example.com --from offsite:my-bucket/game
     """
     from connserver.admin.deploy import growth
-    from connserver.admin.deploy.backup_source import backup_source
+    from connserver.admin.deploy.backup_source import RestoreRequest, backup_source
     from connserver.admin.deploy.execution import Execution
     from connserver.admin.deploy.machines import describe_deployment, plan_machines, replacing_secrets
     from connserver.admin.deploy.ssh import Server
@@ -104,16 +106,16 @@ def deploy_command(
     others = [*takewhile(lambda word: not word.startswith("-"), further)]
     servers = [Server(each, further[len(others) :]) for each in (destination, *others)]
     cluster_file = Path(context.find_root().obj["cluster"] or "cluster.toml")
-    if not source and (at or before or cluster_id):
+    if not source and (at or before or cluster_id or leave_out):
         raise click.UsageError(
-            "--at, --before and --cluster-id need --from; to take a deployed game back, use `cs-cluster "
-            "restore`"
+            "--at, --before, --leave-out and --cluster-id need --from; to take a deployed game back, use "
+            "`cs-cluster restore`"
         )
     with TerminalProgress() as progress, ExitStack() as stack:
         backup = None
         if source:
-            selection = Selection(source, at, before, cluster_id, can_ask())
-            backup = stack.enter_context(backup_source(selection, cluster_file, progress, dry_run=dry_run))
+            request = RestoreRequest(Selection(source, at, before, cluster_id, can_ask()), leave_out)
+            backup = stack.enter_context(backup_source(request, cluster_file, progress, dry_run=dry_run))
         config = load_for_other_host(cluster_file)
         deployment = plan_machines(config, servers, backup, force=force, progress=progress)
         if not (yes or dry_run) and ask_for_destination(deployment):

@@ -20,8 +20,10 @@ from typing import NamedTuple
 
 import pytest
 
+from connserver.admin.deploy.backup_source import BackupSource, RestoreRequest
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.operations import ignore
+from connserver.admin.restore.source import Selection
 from connserver.config.load import load_for_other_host
 from tests.compatibility.releases import RELEASES, Release
 from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
@@ -93,7 +95,9 @@ class Machine:
 
     def start_deploy(self, *words: str) -> subprocess.Popen[str]:
         config = load_for_other_host(self.game / "cluster.toml")
-        backup = Path(words[-1]) if "--from" in words and not self.home.exists() else None
+        backup = None
+        if "--from" in words and not self.home.exists():
+            backup = BackupSource(RestoreRequest(Selection(words[-1])), Path(words[-1]))
         plan = plan_deployment(config, Server("root@server"), backup, force=True, show=ignore)
         if plan.connserver:
             complete_environment(install(self.home / "environments" / plan.environment), plan)

@@ -22,10 +22,15 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from connserver.admin.backup.origin import read_origin
-from connserver.admin.backup.restore import MARKER_FILE, load_new_world, pending_restore
 from connserver.admin.backup.write import WrittenBackup, dump_database, write_backup
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.stored_state import database_problem
+from connserver.admin.operations import ignore
+from connserver.admin.restore.archive_seed import seed_archive
+from connserver.admin.restore.first_start import MARKER_FILE, pending_restore
+from connserver.admin.restore.new_game import is_loaded, load_new_game
+from connserver.admin.restore.planning import plan_restore
+from connserver.admin.restore.source import Selection
 from connserver.cli.output import TerminalProgress
 from connserver.client import Client
 from connserver.cluster.feature_levels import KNOWN, stored_feature_level
@@ -208,6 +213,11 @@ def new_world(dsn: str) -> Iterator[tuple[Cluster, ClusterConfig]]:
         yield cluster, load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state"))
 
 
+def load_new_world(config: ClusterConfig, file: Path, show=ignore) -> None:
+    plan = plan_restore(config, Selection(str(file)), Mock(), new_from=str(file))
+    load_new_game(config, plan.order, Mock(show=show))
+
+
 def test_invalid_backup_files_are_refused(postgres: str, backup: Path, tmp_path: Path) -> None:
     text, cut, bad, other, newer = (tmp_path / name for name in ("text", "cut", "bad", "other", "newer"))
     text.write_text("a backup")
@@ -255,9 +265,7 @@ def test_an_interrupted_start_can_be_retried(
             with pytest.raises(KeyboardInterrupt):
                 load_new_world(config, backup)
         assert objects() == [(7,)]
-        refused = cluster.cli("up")
-        assert refused.returncode == 1 and "was not loaded completely: repeat" in refused.stderr
-        load_new_world(config, backup)
+        assert is_loaded(config, str(backup))
         assert objects() == [(7,)]
         assert pending_restore(config) is not None, "each start continues from here"
         (node,) = config.nodes
@@ -284,17 +292,16 @@ def test_status_shows_a_restore_while_it_loads_and_after_an_interruption(postgre
             load_new_world(config, backup, interrupt)
         assert status().endswith(f"`restore` ({backup.name}) was interrupted")
         assert pending_restore(config) is None, "the interruption has cancelled it"
-        assert load_new_world(config, backup)
+        load_new_world(config, backup)
+        assert is_loaded(config, str(backup))
 
 
-def test_restore_loads_the_world_as_it_was(postgres: str, backup: Path) -> None:
+def test_restore_of_a_file_loads_an_empty_database_without_asking(postgres: str, backup: Path) -> None:
     with new_world(postgres) as (cluster, _):
-        answer = cluster.ask("restore", str(backup))
-        assert answer.keys() == {"cluster", "file", "fault"}
-        assert "has the game data of cluster 'old', not 'test'" in answer["fault"]
+        assert cluster.ask("restore", str(backup)) == {"cluster": "test", "file": str(backup), "fault": ""}
         again = cluster.cli("restore", str(backup))
-        assert again.returncode == 1 and "already has game data" in again.stderr
-    assert ensure_schema(postgres, "old", 3).created is False
+        assert again.returncode == 1 and "Restore now? Confirm with --yes" in again.stderr
+    assert ensure_schema(postgres, "test", 2).created is False
 
 
 @pytest.mark.parametrize("schema", ["0001", "0002"])
@@ -319,8 +326,8 @@ def test_a_backup_of_an_earlier_version_is_restored(postgres: str, tmp_path: Pat
         things = connection.execute("SELECT oid, data FROM objects WHERE kind = 'thing'").fetchall()
         assert things == [(-7, b"\x80")]
         drop_tables(connection)
-    with new_world(postgres) as (cluster, _):
-        cluster.ask("restore", str(file))
+    with new_world(postgres) as (_, config):
+        assert "has the game data of cluster 'old', not 'test'" in seed_archive(config, file, ignore)
     with psycopg.connect(postgres) as connection:
         eras = connection.execute("SELECT data FROM objects WHERE kind = 'cs.era'").fetchall()
         assert eras == [(StoredEra(group=0, era=1).image(0).data,)], "so that `recover` ends its sessions"
@@ -465,14 +472,12 @@ def test_the_configured_world_is_read_from_a_dump_with_several(postgres: str, tm
         BackupFile.open(file, programs(tmp_path), "test")
 
 
-def test_a_refused_backup_keeps_the_marker_of_an_interrupted_start(
-    postgres: str, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_release_0_8_left_half_loaded_is_replaced(postgres: str, backup: Path) -> None:
     with new_world(postgres) as (_, config):
-        monkeypatch.setattr(NodeFolder, "keep_placement", Mock(side_effect=KeyboardInterrupt))
-        with pytest.raises(KeyboardInterrupt):
-            load_new_world(config, backup)
-        note = (Locations(config).cluster_dir / MARKER_FILE).read_text()
-        with pytest.raises(ClusterError, match="already has game data"):
-            load_new_world(config, Path(shutil.copy(backup, tmp_path / "copy")))
-        assert (Locations(config).cluster_dir / MARKER_FILE).read_text() == note
+        load_new_world(config, backup)
+        shutil.rmtree(Locations(config).node_dir(config.nodes[0].name))
+        with pytest.raises(ClusterError, match="was not loaded completely: repeat"):
+            pending_restore(config)
+        assert not is_loaded(config, str(backup))
+        load_new_world(config, backup)
+        assert is_loaded(config, str(backup))

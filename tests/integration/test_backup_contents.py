@@ -16,8 +16,8 @@ from psycopg.conninfo import make_conninfo
 from connserver.admin.backup.attachments import MARKER, Attachments, append_attachments
 from connserver.admin.backup.extract import extract_backup
 from connserver.admin.backup.images import stored_images
-from connserver.admin.backup.loading import load_as, load_as_it_is
-from connserver.admin.backup.restore import open_backup, warn_of_unkept_history
+from connserver.admin.backup.loading import load_as, load_as_it_is, warn_of_unkept_history
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.stored_plugins import match_folders
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import backup_path, dump_database

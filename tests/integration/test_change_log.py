@@ -16,8 +16,8 @@ from connserver.admin.backup.images import stored_images
 from connserver.admin.backup.increments import last_position, merge_steps, unmerged_hours, write_step
 from connserver.admin.backup.integrity import hash_file
 from connserver.admin.backup.loading import load_as
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.repository import Repository
-from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.series import Series
 from connserver.admin.backup.write import dump_database
 from connserver.admin.operations import ignore

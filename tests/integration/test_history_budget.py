@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from connserver.admin.backup.loading import load_as
-from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import dump_database
 from connserver.admin.host.checks.prerequisites import unused_budget

@@ -167,7 +167,7 @@ def test_a_new_game_starts_from_a_moment_of_a_directory(game: Game) -> None:
     game.cluster.file.unlink()
     shutil.rmtree(game.code.parent)
     words = ("up", "--detach", "--from", str(backups))
-    game.sabotage("backup.loading.load_as", "kill", *words)
+    game.sabotage("backup.loading._become", "kill", *words)
     assert "repeat `cs-cluster" in game.run("up", "--detach", status=1)
     game.run(*words, "--before", "update")
     assert game.earn(1) == 501

@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from connserver.admin.backup.restore import warn_of_unreadable_secrets
+from connserver.admin.backup.loading import warn_of_unreadable_secrets
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import load_cluster
 from connserver.plugin.secret_cipher import encrypt

@@ -16,7 +16,7 @@ import pytest
 
 from connserver import system
 from connserver.admin.backup.loading import load_as_it_is
-from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.write import dump_database
 from connserver.admin.host.checks.prerequisites import storage_problem
 from connserver.admin.operations import ignore

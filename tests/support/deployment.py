@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 
+from connserver.admin.deploy.backup_source import BackupSource
 from connserver.admin.deploy.plan import Plan, plan_machine, read_release
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import survey
@@ -12,7 +12,12 @@ from connserver.config import ClusterConfig
 
 
 def plan_deployment(
-    config: ClusterConfig, server: Server, backup: Path | None, *, force: bool, show: Callable[[str], None]
+    config: ClusterConfig,
+    server: Server,
+    backup: BackupSource | None,
+    *,
+    force: bool,
+    show: Callable[[str], None],
 ) -> Plan:
     """Survey a single machine, and plan its part. Raises ClusterError."""
     return plan_machine(read_release(config, show), survey(server, config.cluster.name), backup, force=force)

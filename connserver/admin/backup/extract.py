@@ -21,7 +21,7 @@ import tomlkit
 
 from connserver import system
 from connserver.admin.backup.attachments import REQUIREMENTS, Attachments, former_libraries, open_attachments
-from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.settings import for_one_machine
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import write_errors
@@ -99,7 +99,7 @@ def _complete(file: Path, cluster_file: Path, progress: Progress) -> list[Path]:
 def _mention_former_libraries(file: Path, progress: Progress) -> None:
     if libraries := sorted({line for lines in former_libraries(file).values() for line in lines}):
         progress.say(
-            f"Plugin versions in {file} may still need {' and '.join(libraries)}, for their migrations. "
+            f"Plugin versions in the backup may still need {' and '.join(libraries)}, for their migrations. "
             "`deploy --from` installs that. For `up --from`, add it to the game's libraries, and run "
             "`cs-cluster install`."
         )
@@ -110,7 +110,7 @@ def _mention_other_web_files(file: Path, folder: Path, progress: Progress) -> No
         if attachments is not None and not attachments.are_in(folder):
             progress.say(
                 f"{folder} differs from the backup's web files, and was kept. To get those, move it away and "
-                f"run `cs-cluster backup extract {file}`."
+                "run `cs-cluster backup extract` on the same backup."
             )
 
 

@@ -27,7 +27,7 @@ def newest_ledger(
     repository: Repository, catalog: Catalog, config: ClusterConfig | None, scratch: Path, progress: Progress
 ) -> list[Image]:
     """Assemble the newest moment below the directory `scratch`, and return its ledger."""
-    from connserver.admin.backup.restore import open_backup
+    from connserver.admin.backup.opening import open_backup
     from partition.interface.ledger import MERGED_KINDS
 
     with TemporaryDirectory(prefix=".newest-", dir=scratch) as folder:

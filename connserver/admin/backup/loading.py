@@ -8,15 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from connserver.admin.operations import ignore
 from connserver.errors import ClusterError
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 
 if TYPE_CHECKING:
     from connserver.cluster.messages import Image
+    from connserver.config import ClusterConfig
     from connserver.protocol.ids import Groups
     from connserver.storage.backup_file import BackupFile
-    from partition.interface.ledger import Merge
 
 DAY_MS: Final = 86_400_000
 BOUNDS: Final = Bounds(
@@ -64,7 +63,7 @@ RENUMBER_HISTORY: Final = (
 
 
 def load_as_it_is(dsn: str, backup: BackupFile) -> None:
-    """Load a backup into an empty database, keeping the identity of its original cluster."""
+    """Load a backup into an empty database, for nodes that still have their logs and continue from it."""
     from partition.interface.archive import add_missing_eras
 
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
@@ -86,12 +85,11 @@ def load_as(
     layout: Groups | None = None,
     later: Sequence[Image] = (),
     leave_out: Sequence[str] = (),
-    check: Callable[[Merge], None] = ignore,
 ) -> None:
-    """Load a backup as the game data of a new cluster. Idempotent.
+    """Load a backup as the game data of a new cluster.
 
     The database must be empty, or belong to the cluster `replaces`. `layout` is the result of splitting the
-    initial `groups`. The backup's ledger is merged with the `later` one, and `check` can refuse the result.
+    initial `groups`. The backup's ledger is merged with the `later` one.
     """
     from connserver.storage.ownership import drop_tables
     from connserver.storage.ranges import stored_groups
@@ -104,8 +102,6 @@ def load_as(
         if owner is not None and owner == replaces:
             reserved = archived_reserved_ids(connection)
             drop_tables(connection)
-        elif owner == cluster_id:
-            return
         elif owner is not None:
             raise _has_world(dsn)
         backup.load(connection, on_progress)
@@ -116,8 +112,34 @@ def load_as(
             connection, dsn, name=name, groups=groups, cluster_id=cluster_id, reserved=reserved, layout=layout
         )
         merge = Merge.of(archived_ledger(connection), [*newest, *later], leave_out)
-        check(merge)
         write_images(connection, merge.changes(stored_groups(connection)))
+
+
+def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
+    """Warn about each plugin secret of restored game data that this machine cannot decrypt."""
+    from connserver.plugin.secret_cipher import decrypt, key_file
+    from connserver.plugin.secrets import SecretUnavailable
+    from partition.interface.archive import encrypted_secrets
+
+    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
+        encrypted = encrypted_secrets(connection)
+    for name, ciphertext in encrypted.items():
+        try:
+            decrypt(key_file(config), name, ciphertext)
+        except SecretUnavailable as error:
+            warn(f"Warning: {error}.")
+
+
+def warn_of_unkept_history(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
+    """Warn if restored game data has a history that these settings delete."""
+
+    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
+        has_history = connection.execute("SELECT FROM history LIMIT 1").fetchone() is not None
+    if has_history and not config.storage.history_days:
+        warn(
+            "Warning: the cluster deletes the history that the backup contains; to keep it, restore with "
+            f"history_days under [storage] in {config.file}."
+        )
 
 
 def read_ledger(dsn: str) -> list[Image]:

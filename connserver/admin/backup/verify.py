@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from connserver.admin.backup.attachments import Origin, open_attachments
 from connserver.admin.backup.images import stored_images
-from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.messages import Image

@@ -5,65 +5,62 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from connserver.admin.backup.extract import extract_backup
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.operations import Progress
-from connserver.admin.restore.new_game import assembled_beside
-from connserver.admin.restore.source import Selection
+from connserver.admin.restore.fetched import Fetched
+from connserver.admin.restore.new_game import assembled_beside, refuse_dry_run_without
+from connserver.admin.restore.source import Selection, describe_moment
 from connserver.config.load import load_for_other_host
-from connserver.errors import ClusterError
 
 
-class ScheduledBackup(NamedTuple):
-    """A moment of scheduled backups. Without an assembled `file`, the server downloads it itself."""
+class RestoreRequest(Struct, frozen=True):
+    """What a server is to restore. `fetched` describes an uploaded backup; without one, it downloads that."""
 
     selection: Selection
+    leave_out: tuple[str, ...] = ()
+    fetched: Fetched | None = None
+
+
+class BackupSource(NamedTuple):
+    """A request, and the file to upload with it."""
+
+    request: RestoreRequest
     file: Path | None = None
-    source_id: str = ""
-
-
-BackupSource: TypeAlias = Path | ScheduledBackup
 
 
 @contextmanager
 def backup_source(
-    selection: Selection, cluster_file: Path, progress: Progress, *, dry_run: bool
+    request: RestoreRequest, cluster_file: Path, progress: Progress, *, dry_run: bool
 ) -> Iterator[BackupSource]:
     """Yield what to restore. A missing cluster.toml is written from it, with the plugins and web files."""
+    if dry_run:
+        refuse_dry_run_without(cluster_file)
     config = load_for_other_host(cluster_file) if cluster_file.exists() else None
-    if config is None and dry_run:
-        raise ClusterError(
-            f"{cluster_file} does not exist, and --dry-run does not write it; without that option, `deploy` "
-            "writes the game's files from the backup, and asks before it changes the server"
-        )
-
-    def complete_directory(file: Path) -> None:
+    selection = request.selection
+    is_remote = not (selection.single_file() or selection.is_local)
+    if is_remote and config is not None and config.backup.rclone_config_file:
+        yield BackupSource(request)
+        return
+    with assembled_beside(cluster_file, selection, config, progress) as (file, fetched):
         if config is None:
             extract_backup(file, cluster_file, progress, adapt=False)
-
-    if single := selection.single_file():
-        complete_directory(single)
-        yield single
-    elif config is not None and config.backup.rclone_config_file and not selection.is_local:
-        yield ScheduledBackup(selection)
-    else:
-        with assembled_beside(cluster_file, selection, config, progress) as (file, fetched):
-            complete_directory(file)
-            yield ScheduledBackup(selection, file, fetched.cluster_id)
+        yield BackupSource(replace(request, fetched=fetched), file)
 
 
 def describe_source(backup: BackupSource) -> str:
     """Describe the restore as a step of a deployment."""
-    if isinstance(backup, Path):
-        return f"Restore the game data in {backup}. {describe_backup(backup)}".rstrip()
-    selection = backup.selection
+    selection = backup.request.selection
     sentences = [f"Restore the game data in {selection}."]
-    if backup.file is None:
-        sentences.append("The server downloads it.")
-    else:
-        sentences.append(describe_backup(backup.file).replace(str(backup.file), "It"))
+    if backup.file and backup.request.fetched:
+        sentences.append(describe_moment(backup.request.fetched))
+        sentences.append(describe_backup(backup.file).replace(str(backup.file), "The backup"))
+    sentences.append("The server reads the backup first, and shows the restore's plan.")
     if selection.at or selection.before:
         sentences.append("The plugins in this directory then REPLACE those of that moment; fix them first.")
     return " ".join(filter(None, sentences))

@@ -142,6 +142,8 @@ class Execution:
                 self.progress.say(f"  - {step}")
             if stops_game(prepared):
                 self.confirm("Stop the game for this update?")
+            if any(plan.backup for plan in plans.values()):
+                self.confirm("Restore now?")
             uploads.pop_all()  # from here on, `activate` is responsible for deleting the uploads
         return activate(prepared, self.progress)
 

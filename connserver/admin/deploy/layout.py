@@ -21,7 +21,6 @@ UPLOADS: Final = "uploads"
 RECORD: Final = "deployed.json"
 UPDATE: Final = "update.json"
 UNFINISHED: Final = "update.unfinished"
-RESTORED: Final = "restored.sha256"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
 RETIRED_BACKUP: Final = "old-formats.backup"
@@ -30,8 +29,9 @@ RETIRED_BACKUP: Final = "old-formats.backup"
 SETTINGS: Final = "cluster.toml"
 MANIFEST: Final = "manifest.json"
 BACKUP: Final = "restore.backup"
-SOURCE_ID: Final = "source-id"
-"""Entries of an upload, which also has a GAME. SOURCE_ID has the cluster id of an assembled BACKUP."""
+RESTORE_REQUEST: Final = "restore.json"
+RESTORE_ORDER: Final = "restore-order.json"
+"""Entries of an upload, which also has a GAME."""
 
 REPLY_MARKER: Final = "connserver-reply:"
 TAKEN_OVER: Final = "another deployment has taken over; deploy again when it has ended"
@@ -75,7 +75,6 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine joins or rejoins its cluster, and needs only this upload's environment.
     * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
-    * `selection`, `can_ask`: the fields of the `Selection` among scheduled backups that is restored, if any.
     * `provenance`, `follows`: that of this version, and of the one that its plan has found.
     * `machines`: how many the cluster has after the deployment.
     """
@@ -86,8 +85,6 @@ class Manifest(Struct, frozen=True, kw_only=True):
     allow_harm: bool = False
     is_joining: bool = False
     drops_nodes: bool = False
-    selection: tuple[str, ...] = ()
-    can_ask: bool = False
     replaced_secrets: tuple[str, ...] = ()
     provenance: Provenance | None = None
     follows: Provenance | None = None

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver import __version__
-from connserver.admin.deploy.backup_source import BackupSource, ScheduledBackup, describe_source
+from connserver.admin.deploy.backup_source import BackupSource, describe_source
 from connserver.admin.deploy.cluster_settings import settings_digest, with_one_node
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, Provenance, digest_of
@@ -110,7 +110,7 @@ class Plan:
     @property
     def packages(self) -> list[str]:
         """The system's packages that the game needs."""
-        downloads = isinstance(self.backup, ScheduledBackup) and self.backup.file is None
+        downloads = self.backup is not None and self.backup.file is None
         packages: list[str] = [*PACKAGES]
         if self.config.backup.copy_to or downloads:
             packages.append("rclone")
@@ -192,8 +192,6 @@ def _has_dropped_nodes(release: Release, server: Survey) -> bool:
 
 
 def _refuse_conflicts(release: Release, server: Survey, backup: BackupSource | None) -> None:
-    from connserver.storage.backup_file import has_signature
-
     config = release.config
     has_hosts = not is_one_machine(config.nodes)
     # Hosts in [[nodes]] are accepted only where they are ignored: a cluster on several machines keeps its own
@@ -207,12 +205,10 @@ def _refuse_conflicts(release: Release, server: Survey, backup: BackupSource | N
     has_own_settings = "local.toml" in server.files or server.cluster.is_networked or has_hosts
     if not has_own_settings and (faults := [each.message for each in setting_faults(config)]):
         raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
-    if isinstance(backup, Path) and not has_signature(backup):
-        raise ClusterError(f"{backup} is not a backup; name a file that `cs-cluster backup` has written")
-    if backup is not None and server.has_data and server.command:
+    if backup is not None and server.command:
         raise ClusterError(
-            f"the server already has game data of {config.cluster.name}, which `deploy` never replaces; "
-            "deploy without --from, or use `cs-cluster restore USER@HOST --from BACKUP`"
+            f"the server already has game data or a service of {config.cluster.name}, which --from never "
+            "replaces; deploy without --from, or use `cs-cluster restore USER@HOST --from BACKUP`"
         )
 
 

@@ -20,14 +20,13 @@ import msgspec
 
 from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.cluster_secret import generate_secret
-from connserver.admin.deploy.backup_source import ScheduledBackup
 from connserver.admin.deploy.layout import (
     BACKUP,
     GAME,
     LOG,
     MANIFEST,
     REPLY_MARKER,
-    SOURCE_ID,
+    RESTORE_REQUEST,
     UPLOADS,
     Manifest,
     Reply,
@@ -252,7 +251,6 @@ def run_stage(
 def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:
     secrets = sorted({*plan.files.secrets, *plan.secrets})
     replaced = tuple(name for name in plan.differing_secrets if name in plan.replaced_secrets)
-    chosen = plan.backup.selection if isinstance(plan.backup, ScheduledBackup) else None
     manifest = Manifest(
         files=plan.digests,
         secrets=secrets,
@@ -260,8 +258,6 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         allow_harm=allow_harm,
         is_joining=plan.is_joining,
         drops_nodes=plan.drops_nodes,
-        selection=(chosen.source, chosen.at, chosen.before, chosen.cluster_id) if chosen else (),
-        can_ask=chosen is not None and chosen.can_ask,
         replaced_secrets=replaced,
         provenance=plan.provenance,
         follows=plan.server.record.provenance,
@@ -275,11 +271,10 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
     if plan.connserver:
         yield WHEEL_NAME, build_wheel(plan.connserver), PUBLIC
         yield from ((name, content, PUBLIC) for name, content in lock_files().items())
-    if isinstance(plan.backup, Path):
-        yield BACKUP, plan.backup, PRIVATE
-    elif plan.backup is not None and plan.backup.file is not None:
-        yield BACKUP, plan.backup.file, PRIVATE
-        yield SOURCE_ID, plan.backup.source_id.encode(), PRIVATE
+    if plan.backup is not None:
+        yield RESTORE_REQUEST, msgspec.json.encode(plan.backup.request), PRIVATE
+        if plan.backup.file is not None:
+            yield BACKUP, plan.backup.file, PRIVATE
 
 
 class Metered:

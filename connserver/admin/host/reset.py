@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
-from connserver.admin.backup.restore import read_marker
 from connserver.admin.host.database import is_running
 from connserver.admin.host.deletions import counting
 from connserver.admin.operations import ignore
+from connserver.admin.restore.first_start import read_marker
 from connserver.admin.restore.journal import FOLDER as RESTORE_FOLDER
 from connserver.admin.restore.journal import is_restoring, refuse_during_restore
 from connserver.cluster.admin_api.base import AdminRecord

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver.admin.backup.images import stored_images
-from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.client import Admin
 from connserver.admin.past.answers import PastAdmin
 from connserver.admin.past.object_file import ObjectFile

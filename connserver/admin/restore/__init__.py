@@ -1,4 +1,4 @@
-"""`cs-cluster restore`: replaces a game's data with that of a backup, and keeps the present data.
+"""Replaces a game's data with that of a backup, for `restore`, `up --from` and `deploy --from`.
 
 The *leader* is the machine that has the embedded PostgreSQL, or any one with an external database.
 
@@ -9,7 +9,7 @@ The *leader* is the machine that has the embedded PostgreSQL, or any one with an
 4. Each machine replaces its logs and placement if that has committed, removes its journal, and starts.
 
 One machine does steps 2 to 4 in one detached task (`steps`). Several are led through them by `remote`, as in
-a two-phase commit.
+a two-phase commit. A machine without game data has nothing to stop or save (`new_game`).
 
 Invariant: after an interruption, the id in the database decides whether a restore is completed or abandoned.
 """

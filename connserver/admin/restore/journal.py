@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Struct
 
 from connserver import system
+from connserver.admin.restore.fetched import Fetched
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.task_file import running_task
 from connserver.util.accounts import acting_as, owner_of
@@ -35,6 +36,9 @@ class Order(Struct, frozen=True, kw_only=True):
     * `initial_groups`, `firsts`: the setting `partition_groups`, and the groups including splits.
     * `leave_out`: the values of --leave-out.
     * `former_groups`: the number of the present groups; release 0.8.0 leaves it out.
+    * `source`: where the backup came from; release 0.8.0 leaves it out.
+    * `new_from`: for a machine without game data, what the command has selected, so that it can be repeated.
+      Such a restore replaces nothing, and leaves the start to its caller.
     """
 
     cluster_id: str
@@ -46,6 +50,8 @@ class Order(Struct, frozen=True, kw_only=True):
     firsts: tuple[int, ...]
     leave_out: tuple[str, ...] = ()
     former_groups: int | None = None
+    source: Fetched | None = None
+    new_from: str = ""
 
 
 class Journal(Struct, frozen=True):
@@ -115,6 +121,11 @@ def refuse_during_restore(config: ClusterConfig) -> None:
 
 def refuse_unfinished(config: ClusterConfig) -> NoReturn:
     """Raise the ClusterError for a journal on which no other process is working."""
+    if (journal := read_journal(config)) and (source := journal.order.new_from):
+        raise ClusterError(
+            f"{source} was not loaded completely: repeat `cs-cluster up --from {source}`, or start over with "
+            "`cs-cluster reset`"
+        )
     raise ClusterError(
         f"a restore of {config.cluster.name} is unfinished, so this machine's game data may be outdated; "
         "repeat the `cs-cluster restore` command"

@@ -15,7 +15,8 @@ from connserver.admin.restore.journal import (
     read_journal,
     refuse_during_restore,
 )
-from connserver.admin.restore.planning import Plan, RestorePreview, plan_restore
+from connserver.admin.restore.planning import Plan, plan_restore
+from connserver.admin.restore.preview import RestorePreview
 from connserver.admin.restore.source import Selection
 from connserver.admin.restore.steps import (
     require_current,

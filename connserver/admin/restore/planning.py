@@ -1,4 +1,4 @@
-"""Assembles and checks a restore while the game runs, and describes it to the operator."""
+"""Assembles and checks a restore while the game runs."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import Struct
 
+from connserver.admin.backup.opening import open_backup
 from connserver.admin.backup.origin import describe_backup
-from connserver.admin.backup.replay_plan import ReplayPlan, describe_replay, refuse_unused_selectors
-from connserver.admin.backup.restore import open_backup
-from connserver.admin.backup.targets import format_time
+from connserver.admin.backup.replay_plan import ReplayPlan, refuse_unused_selectors
 from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
 from connserver.admin.restore.contents import Contents, read_contents, warnings_about
+from connserver.admin.restore.fetched import Fetched
 from connserver.admin.restore.journal import (
     TASK_KIND,
     Order,
@@ -28,19 +28,16 @@ from connserver.admin.restore.journal import (
     refuse_during_restore,
     staged_backup,
 )
+from connserver.admin.restore.preview import RestorePreview
 from connserver.admin.restore.runner import Runner
 from connserver.admin.restore.saving import has_archived, log_heads
 from connserver.admin.restore.source import (
-    CLOSE_ENOUGH_S,
-    Fetched,
     Selection,
-    describe_moment,
     fetch,
     fetch_own,
     later_ledger,
 )
 from connserver.admin.restore.switch import present_id
-from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.feature_levels import KNOWN, stored_feature_level
 from connserver.cluster.messages import Image, OperationRecord
 from connserver.config import ClusterConfig, Locations
@@ -59,26 +56,10 @@ if TYPE_CHECKING:
 SPARE_BYTES: Final = 128 << 20
 DUMP_SHARE: Final = 0.5
 """A generous estimate of a dump's size, as a share of its tables with their indexes."""
-MAX_LISTED_UPDATES: Final = 10
 MEASURE_TABLES: Final = "SELECT sum(pg_total_relation_size(name::regclass)) FROM unnest(%s::text[]) AS name"
 
-
-class RestorePreview(AdminRecord):
-    """What a restore does. `present_objects` is None if the present data cannot be read."""
-
-    cluster: str
-    source: Fetched
-    origin: str
-    objects: int
-    present_objects: int | None
-    plugins: dict[str, str]
-    groups: int
-    warnings: list[str]
-    loses_last_changes: bool = False
-    """Whether the saved present data would lack acknowledged changes."""
-    ledger: ReplayPlan = field(default_factory=ReplayPlan)
-    code: tuple[str, ...] = ()
-    """See `Contents`. A server with release 0.8.0 sends only `plugins`."""
+Source: TypeAlias = Selection | Callable[[Path], Fetched]
+"""Selects a backup, or writes it to a path."""
 
 
 class Plan(Struct, frozen=True):
@@ -103,7 +84,7 @@ class _Present(NamedTuple):
 
 
 @contextmanager
-def staging(config: ClusterConfig) -> Iterator[Path]:
+def _staging(config: ClusterConfig) -> Iterator[Path]:
     """Yield the empty folder for an assembled backup, as this host's task. A failure deletes the folder."""
     folder = Locations(config).cluster_dir
     refuse_during_restore(config)
@@ -120,19 +101,21 @@ def staging(config: ClusterConfig) -> Iterator[Path]:
 
 def plan_restore(
     config: ClusterConfig,
-    source: Selection | Callable[[Path], Fetched],
+    source: Source,
     progress: Progress,
     leave_out: tuple[str, ...] = (),
+    new_from: str = "",
 ) -> Plan:
-    """Stage a backup on this machine. `source` selects it, or writes it to a path. Raises ConnServerError."""
+    """Stage and check a backup on this machine. See `Order` for the options. Raises ConnServerError."""
     from gossip.interface import new_cluster_id
     from partition.interface.ledger import Merge
 
     config = active_config(config)
     cluster_id = new_cluster_id(secrets.randbits(64))
     file = staged_backup(config, cluster_id)
-    with staging(config):
-        Runner(config).check()
+    with _staging(config):
+        if not new_from:
+            Runner(config).check()
         former_id = present_id(config)
         former_groups = current_group_count(config)
         progress.show("counting the present objects")
@@ -155,7 +138,8 @@ def plan_restore(
         refuse_unused_selectors(merge)
         progress.show("")
         _require_space(config, contents, present)
-    firsts = choose_groups(config.cluster.partition_groups, present.firsts, contents.firsts)
+    initial = config.cluster.partition_groups
+    firsts = choose_groups(initial, present.firsts, contents.firsts if backup.groups == initial else ())
     warnings = [*warnings_about(backup, config), *_warnings(config, present, len(firsts))]
     order = Order(
         cluster_id=cluster_id,
@@ -163,10 +147,12 @@ def plan_restore(
         moment=fetched.time,
         leader=config.host_nodes[0].name,
         nodes=tuple(node.name for node in config.nodes),
-        initial_groups=config.cluster.partition_groups,
+        initial_groups=initial,
         firsts=firsts,
         leave_out=leave_out,
         former_groups=former_groups,
+        source=fetched,
+        new_from=new_from,
     )
     preview = RestorePreview(
         cluster=config.cluster.name,
@@ -180,6 +166,7 @@ def plan_restore(
         loses_last_changes=present.lacks_changes,
         ledger=ReplayPlan.of(merge),
         code=contents.code,
+        replaces_data=bool(former_id or present.objects) and not new_from,
     )
     return Plan(order, preview)
 
@@ -200,7 +187,7 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
     dsn = external_dsn(config)
     if dsn and database_owner(dsn) not in (None, former_id):
         raise ClusterError(
-            f"PostgreSQL ({describe_dsn(dsn)}) has the game data of another cluster, which a restore "
+            f"PostgreSQL ({describe_dsn(dsn)}) already has game data of another cluster, which a restore "
             "never replaces; name an empty database in [storage] dsn"
         )
     was_running = is_running(config)  # opening a stopped game's database takes the same lock
@@ -211,6 +198,8 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
         storage_errors(dsn),
     ):
         present = _measure(connection)
+        if not former_id and not present.objects:  # only the tables of a start that has failed
+            return _Present(objects=0)
         if was_running:  # its shutdown archives the logs
             return present
         return present._replace(lacks_changes=not has_archived(connection, log_heads(config)))
@@ -267,38 +256,3 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
         yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
     if present.views:
         yield f"your own SQL views are dropped, so save their definitions first: {', '.join(present.views)}"
-
-
-def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
-    """Yield sentences about a restore, with times in this computer's zone."""
-    source = preview.source
-    yield describe_moment(source)
-    if source.time and source.requested_time and source.requested_time - source.time > CLOSE_ENOUGH_S:
-        gap = _span(source.requested_time - source.time)
-        yield f"That is {gap} before the requested time; the backups have no moment in between."
-    if preview.origin:
-        yield preview.origin
-    present = "cannot be read" if preview.present_objects is None else f"has {preview.present_objects:,}"
-    yield f"It has {counted(preview.objects, 'object')}; the present data {present}."
-    versions = [f"{name} {version}" for name, version in preview.plugins.items()]
-    if plugins := ", ".join(preview.code or versions):
-        yield f"The plugins return to their code of that moment: {plugins}. Their directories do not change."
-    since = "since then"
-    if source.time is not None and source.time <= now:  # a wrong clock can date a backup in the future
-        since = f"of the last {_span(now - source.time)}"
-    yield f"The game LOSES all changes {since}, except the payments, erasures and access in its ledger."
-    yield from describe_replay(preview.ledger)
-    for update in source.later_updates[:MAX_LISTED_UPDATES]:
-        code = f": {update.code}" if update.code else ""
-        yield f"It goes back before `{update.label}` of {format_time(update.time)}{code}."
-    if unlisted := source.later_updates[MAX_LISTED_UPDATES:]:
-        yield f"It also goes back before {counted(len(unlisted), 'later update')}."
-    yield "The game stops, its present data is kept, and it starts again. Players are disconnected meanwhile."
-    yield from (f"Warning: {warning}." for warning in preview.warnings)
-
-
-def _span(seconds: float) -> str:
-    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return counted(round(seconds / length), unit)
-    return counted(max(0, round(seconds)), "second")

@@ -21,12 +21,13 @@ from connserver import system
 from connserver.admin.deploy.layout import REPLY_MARKER, Reply
 from connserver.admin.host.database import is_running, is_shared
 from connserver.admin.restore import steps
+from connserver.admin.restore.fetched import Fetched
 from connserver.admin.restore.journal import Journal, Order, is_restoring, read_journal, refuse_during_restore
 from connserver.admin.restore.local import LocalGame, await_result, read_outcome
 from connserver.admin.restore.planning import plan_restore
 from connserver.admin.restore.runner import Runner
 from connserver.admin.restore.saving import Heads, log_heads
-from connserver.admin.restore.source import Fetched, Selection
+from connserver.admin.restore.source import Selection
 from connserver.admin.restore.switch import await_restore, present_id
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.active_settings import active_config

@@ -26,7 +26,7 @@ from connserver.admin.backup.targets import format_time, target_time
 from connserver.admin.copies import is_copy
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import write_errors
-from connserver.cluster.admin_api.base import AdminRecord
+from connserver.admin.restore.fetched import Fetched, LaterUpdate
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError
@@ -80,27 +80,6 @@ class Selection(Struct, frozen=True):
         return Path(self.source)
 
 
-class LaterUpdate(AdminRecord):
-    """A mark after the restored moment."""
-
-    time: float
-    label: str
-    code: str = ""
-
-
-class Fetched(AdminRecord):
-    """Where a backup came from. A single file has no `cluster_id`, and before release 0.7.0 no `time`.
-
-    `cluster_id` is that of the source's newest data, which a restore supersedes, whatever its moment.
-    """
-
-    location: str
-    time: float | None
-    cluster_id: str = ""
-    requested_time: float | None = None
-    later_updates: tuple[LaterUpdate, ...] = ()
-
-
 def describe_moment(fetched: Fetched) -> str:
     """Name the moment, in this computer's time zone."""
     when = "an unknown time" if fetched.time is None else format_time(fetched.time)
@@ -117,9 +96,13 @@ def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progre
         fetched = _assemble(repository, catalog, selection, file, progress)
         _attach_newest_ledger(repository, catalog, fetched, config, file, progress)
         return fetched
-    fetched = describe_file(single)
     progress.show(f"copying {single.name}")
-    with write_errors(file), single.open("rb") as source, replacing(file) as target:
+    return copy_backup(single, describe_file(single), file)
+
+
+def copy_backup(backup: Path, fetched: Fetched, file: Path) -> Fetched:
+    """Like `fetch`, for a backup that is already one file."""
+    with write_errors(file), backup.open("rb") as source, replacing(file) as target:
         shutil.copyfileobj(source, target)
     return fetched
 
@@ -203,15 +186,10 @@ def later_ledger(
 ) -> list[Image]:
     """Return the entries to merge with a backup's. `present` is None if there is no readable game data."""
     if present is None:
-        return ledger_without_present(config, backup.path, progress)
+        return attached_ledger(backup.path) or _ledger_of_own_backups(config, backup.path, progress)
     if backup.name != config.cluster.name:  # the present data is that of another game
         return attached_ledger(backup.path)
     return [*attached_ledger(backup.path), *present]
-
-
-def ledger_without_present(config: ClusterConfig, file: Path, progress: Progress) -> list[Image]:
-    """Return the later ledger that came with a backup, or else that of this machine's backups."""
-    return attached_ledger(file) or _ledger_of_own_backups(config, file, progress)
 
 
 def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress) -> list[Image]:

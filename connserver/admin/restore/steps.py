@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from connserver.admin.backup.restore import read_marker
 from connserver.admin.client import Admin
 from connserver.admin.host.database import is_running
 from connserver.admin.host.last_copy import protect_last_copies
@@ -17,6 +16,7 @@ from connserver.admin.host.tasks import HostTask, Work, run_detached
 from connserver.admin.operations import Progress, audited
 from connserver.admin.polling import attempts
 from connserver.admin.restore.contents import require_loadable_code
+from connserver.admin.restore.first_start import read_marker
 from connserver.admin.restore.journal import (
     TASK_KIND,
     Journal,

@@ -16,18 +16,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from connserver import system
-from connserver.admin.backup.restore import (
-    MARKER_FILE,
-    open_backup,
-    read_marker,
-    remember_origin,
-    warn_of_unkept_history,
-    warn_of_unreadable_secrets,
-)
+from connserver.admin.backup.opening import open_backup
+from connserver.admin.backup.origin import read_origin
+from connserver.admin.copies import record_restore
 from connserver.admin.host.database import database_of_stopped, is_running
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
 from connserver.admin.polling import until
+from connserver.admin.restore.first_start import MARKER_FILE, read_marker
 from connserver.admin.restore.journal import (
     TASK_KIND,
     Journal,
@@ -77,8 +73,14 @@ def aside_folder(config: ClusterConfig, order: Order) -> Path:
 
 
 def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
-    """Replace the archive with the staged backup. `journal` is the result of `save_present`."""
-    from connserver.admin.backup.loading import database_owner, load_as, read_ledger
+    """Replace the archive with the staged backup. `journal` says what was saved of the present data."""
+    from connserver.admin.backup.loading import (
+        database_owner,
+        load_as,
+        read_ledger,
+        warn_of_unkept_history,
+        warn_of_unreadable_secrets,
+    )
     from connserver.admin.restore.source import later_ledger
 
     order = journal.order
@@ -97,7 +99,7 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
             groups=order.initial_groups,
             cluster_id=order.cluster_id,
             on_progress=lambda rows: progress.show(f"loading the backup: {rows:,} rows"),
-            replaces=database_owner(dsn) if journal.saved else None,
+            replaces=database_owner(dsn) if journal.saved else _incomplete_id(order),
             layout=Groups(order.firsts),
             later=later_ledger(config, backup, present, progress),
             leave_out=order.leave_out,
@@ -107,8 +109,15 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
         warn_of_unkept_history(config, dsn, progress.say)
 
 
+def _incomplete_id(order: Order) -> str | None:
+    """Return the id of what an interrupted `up --from` of release 0.8.0 has loaded. It has never run."""
+    return order.former_id if order.new_from and order.former_id else None
+
+
 def _replaces_server(config: ClusterConfig, journal: Journal) -> bool:
     """Whether the backup is loaded into a new embedded PostgreSQL, because the present one was not saved."""
+    if journal.order.new_from:
+        return False
     return bool(journal.replaced_at) and not journal.saved and not external_dsn(config)
 
 
@@ -147,8 +156,6 @@ def _has_committed(config: ClusterConfig, journal: Journal) -> bool:
 
 def conclude(config: ClusterConfig, outcome: Journal) -> None:
     """Apply the leader's outcome to this machine, and close its journal."""
-    from connserver.admin.backup.marks import mark_replaced
-
     order = outcome.order
     locations = Locations(config)
     if outcome.is_committed:
@@ -156,23 +163,37 @@ def conclude(config: ClusterConfig, outcome: Journal) -> None:
         with acting_as(locations.owner), StateLock(locations.cluster_dir):
             for node in config.host_nodes:
                 _switch_node(config, node.name, outcome)
-            if order.former_id and locations.backup_dir.is_dir():
-                with suppress(OSError):  # a broken disk for backups must not keep the game down
-                    mark_replaced(config, order.former_id, outcome.replaced_at)
+            _record_descent(config, outcome)
             _hand_over_to_supervisor(config, order)
     close_journal(config)
 
 
+def _record_descent(config: ClusterConfig, outcome: Journal) -> None:
+    from connserver.admin.backup.marks import mark_replaced
+
+    if outcome.order.former_id and Locations(config).backup_dir.is_dir():
+        with suppress(OSError):  # a broken disk for backups must not keep the game down
+            mark_replaced(config, outcome.order.former_id, outcome.replaced_at)
+
+
 def _hand_over_to_supervisor(config: ClusterConfig, order: Order) -> None:
-    """Let the leader's next start begin the groups from PostgreSQL, as after `up --from`."""
+    """Let the leader's next start begin the groups from PostgreSQL."""
     locations = Locations(config)
     marker = locations.cluster_dir / MARKER_FILE
     if not is_leader(config, order):
         marker.unlink(missing_ok=True)
         return
-    replace_file(marker, f"{order.cluster_id}\n{config.cluster.name}")
+    replace_file(marker, f"{order.cluster_id}\n{order.new_from or config.cluster.name}")
     if (file := staged_backup(config, order.cluster_id)).exists():
         remember_origin(config, file)
+
+
+def remember_origin(config: ClusterConfig, file: Path) -> None:
+    """Record whether restored game data makes this machine a copy."""
+    origin = None
+    with suppress(ClusterError):  # the game data can be restored despite damaged attachments
+        origin = read_origin(file)
+    record_restore(config, origin)
 
 
 def is_leader(config: ClusterConfig, order: Order) -> bool:

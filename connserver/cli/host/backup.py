@@ -128,7 +128,7 @@ def _extract(context: click.Context, selection: Selection, *, as_json: bool) -> 
 
     with private_folder() as scratch:
         file = selected_file(selection, config_for(context, selection.source), scratch, quiet=as_json)
-        result = extract_missing(context, file, adapt=False, quiet=as_json)
+        result = _extract_missing(context, file, quiet=as_json)
     if file.parent == scratch:
         result = replace(result, file=selection.source)
     if as_json:
@@ -137,18 +137,16 @@ def _extract(context: click.Context, selection: Selection, *, as_json: bool) -> 
         echo(f"Nothing was written: {selection.source} has nothing that is missing here.")
 
 
-def extract_missing(
-    context: click.Context, backup: Path, cluster_file: str | None = None, *, adapt: bool, quiet: bool
-) -> ExtractedBackup:
+def _extract_missing(context: click.Context, backup: Path, *, quiet: bool) -> ExtractedBackup:
     """Complete the selected cluster's directory from a backup, before its configuration is loaded."""
     from connserver.admin.backup.extract import extract_backup
     from connserver.admin.backup.origin import describe_backup
 
-    path = Path(cluster_file or context.find_root().obj["cluster"] or "cluster.toml")
+    path = Path(context.find_root().obj["cluster"] or "cluster.toml")
     with TerminalProgress(quiet=quiet) as progress:
         if whose := describe_backup(backup):
             progress.say(whose)
-        return extract_backup(backup, path, progress, adapt=adapt)
+        return extract_backup(backup, path, progress, adapt=False)
 
 
 def _back_up(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -14,9 +13,8 @@ import click
 from connserver.admin.operations import ask_once
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
-from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
-from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
+from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import dry_run_option, yes_option
 from connserver.errors import ClusterError, StalePlan
 
@@ -73,15 +71,14 @@ def restore_command(
     """
     from connserver.admin.restore.source import Selection
 
-    is_file = len(words) == 1 and Path(words[0]).is_file()
-    is_selected = bool(at or before or source)
-    has_options = any((is_selected, dry_run, yes, cluster_id, leave_out))
-    if is_file and not has_options:
-        _load_unchanged(context, Path(words[0]), as_json=as_json)
-        return
-    if is_file:
-        raise click.UsageError(f"{words[0]} is a file, not a server; to restore it, use --from {words[0]}")
-    if not is_selected:
+    if len(words) == 1 and Path(words[0]).is_file() and not source:
+        from connserver.cli.host.restore_file import load_if_empty
+
+        source, words = words[0], ()
+        has_options = any((at, before, dry_run, yes, cluster_id, leave_out))
+        if not has_options and load_if_empty(context, Path(source), as_json=as_json):
+            return
+    if not (at or before or source):
         raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
     if at:
         _refuse_rest_of_time(words)
@@ -135,7 +132,7 @@ def _restore(
     from msgspec.structs import replace
 
     from connserver.admin.restore.local import RestoreResult
-    from connserver.admin.restore.planning import RestorePreview, describe_restore
+    from connserver.admin.restore.preview import RestorePreview, plan_text
 
     say = partial(echo, err=as_json)
     if (unfinished := game.interrupted()) is not None:
@@ -149,9 +146,7 @@ def _restore(
         say("The earlier restore had changed nothing.")
 
     def review(preview: RestorePreview) -> None:
-        say(f"To restore {preview.cluster}:")
-        for line in describe_restore(preview, time.time()):
-            say(f"  - {line}")
+        say(plan_text(preview))
         if preview.loses_last_changes and not (allow_harm or dry_run):
             raise ClusterError(
                 "nothing was restored, because the game's last changes cannot be saved. Start the game and "
@@ -195,18 +190,3 @@ def _print_result(result: RestoreResult, words: tuple[str, ...]) -> None:
             echo(line)
     elif result.unapplied:  # from a server with release 0.8.0
         echo(f"{result.unapplied:,} of the ledger's entries are not applied; see `cs-cluster parked list`.")
-
-
-def _load_unchanged(context: click.Context, file: Path, *, as_json: bool) -> None:
-    """The former `restore FILE`: load a backup into an empty database, without starting the cluster."""
-    from connserver.admin.backup.restore import restore_backup
-
-    extract_missing(context, file, adapt=True, quiet=as_json)
-    config = load(context)
-    result = restore_backup(config, file, ChangingText().show, partial(echo, err=True))
-    if as_json:
-        print_json(result)
-        return
-    echo(f"{file} is loaded. Start all nodes, then run `cs-cluster recover --all`.")
-    if result.fault:
-        echo(f"Before that, change {config.file}: {result.fault}.")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,23 +12,23 @@ from typing import TYPE_CHECKING
 import click
 
 from connserver import system
-from connserver.admin.backup.restore import is_loaded, load_new_world, pending_restore
 from connserver.admin.host.checks.prerequisites import file_faults, full_disks, missing_name, other_game
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.service import unit_name
 from connserver.admin.host.supervision import run_supervisor
+from connserver.admin.restore.first_start import pending_restore
 from connserver.admin.restore.journal import is_restoring
 from connserver.admin.restore.switch import await_restore, clear_abandoned_staging, settle_before_start
 from connserver.cli.find import load
-from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
-from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
+from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
+from connserver.cli.vocabulary import dry_run_option
 from connserver.cluster.admin_api.base import to_document
 from connserver.config import ClusterConfig, Locations, node_of_this_machine
 from connserver.errors import ClusterError, ConfigError, ConnServerError
@@ -40,7 +39,6 @@ from connserver.util.resolver import RESOLVER
 
 if TYPE_CHECKING:
     from connserver.admin.host.supervision import Companion, Reporter
-    from connserver.admin.restore.source import Selection
 
 
 @click.command("up")
@@ -62,6 +60,7 @@ if TYPE_CHECKING:
 )
 @moment_options
 @leave_out_option
+@dry_run_option("With --from: print what would be restored, and change nothing.")
 @click.option("--report-fd", type=int, hidden=True)
 @yes_option
 @json_option
@@ -77,6 +76,7 @@ def up_command(
     before: str,
     cluster_id: str,
     leave_out: tuple[str, ...],
+    dry_run: bool,
     report_fd: int | None,
     yes: bool,
     as_json: bool,
@@ -108,10 +108,10 @@ def up_command(
     options = context.find_root().obj
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
     if not backup:
-        if at or before or cluster_id or leave_out:
+        if at or before or cluster_id or leave_out or dry_run:
             raise click.UsageError(
-                "--at, --before, --leave-out and --cluster-id need --from; to take an existing game back, "
-                "use `cs-cluster restore`"
+                "--at, --before, --leave-out, --dry-run and --cluster-id need --from; to take an existing "
+                "game back, use `cs-cluster restore`"
             )
         config = _load_config(context, file)
         if report_fd is None:  # otherwise the `up --detach` that started this process has done it
@@ -119,17 +119,28 @@ def up_command(
             _check_start(config, yes=yes)
     else:
         from connserver.admin.restore.source import Selection
+        from connserver.cli.host.new_game import restore_new_game
 
-        selection = Selection(backup, at, before, cluster_id, can_ask())
-        if selection.is_local:
-            selection = Selection(str(Path(backup).absolute()), at, before, cluster_id, can_ask())
-        config = _load_backup(context, file, selection, leave_out, yes=yes, as_json=as_json)
+        cluster_file = file or options["cluster"] or "cluster.toml"
+        config, result = restore_new_game(
+            Path(cluster_file),
+            partial(_host_config, context, cluster_file),
+            Selection(backup, at, before, cluster_id, can_ask()),
+            leave_out,
+            check=partial(_check_start, yes=yes),
+            dry_run=dry_run,
+            as_json=as_json,
+        )
+        if dry_run:
+            if as_json:
+                print_json(result)
+            return 0
         if (owner := Locations(config).owner).uid != system.user_id():
             start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
-            echo(f"{selection.source} is loaded. Start the cluster with {start}.", err=as_json)
+            echo(f"{backup} is loaded. Start the cluster with {start}.", err=as_json)
             return 0
         if not as_json:
-            echo(f"{selection.source} is loaded; the cluster starts.")
+            echo(f"{backup} is loaded; the cluster starts.")
     if report_fd is None:  # a restore can have made it a copy
         announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
     companion = pending_restore(config)
@@ -147,77 +158,18 @@ def up_command(
         raise
 
 
-def _load_config(context: click.Context, file: str | None) -> ClusterConfig:
-    """Load the configuration, and settle a restore that was interrupted."""
+def _host_config(context: click.Context, file: str | None) -> ClusterConfig:
     config = load(context, file, recalls_node=False)  # the disk may be a clone of another machine's
     RESOLVER.folder = Locations(config).names_dir
-    config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))
+    return replace(config, local=replace(config.local, node=node_of_this_machine(config)))
+
+
+def _load_config(context: click.Context, file: str | None) -> ClusterConfig:
+    """Load the configuration, and settle a restore that was interrupted."""
+    config = _host_config(context, file)
     if outcome := settle_before_start(config):
         echo(outcome, err=True)
     return config
-
-
-def _load_backup(
-    context: click.Context,
-    file: str | None,
-    selection: Selection,
-    leave_out: tuple[str, ...],
-    *,
-    yes: bool,
-    as_json: bool,
-) -> ClusterConfig:
-    """Complete the game's directory from a backup, and load its data unless an earlier attempt has."""
-    from connserver.admin.restore.new_game import (
-        assembled_beside,
-        assembled_in_state,
-        remove_scratch,
-        take_over_backups,
-    )
-    from connserver.admin.restore.source import ledger_without_present
-    from connserver.storage.backup_file import require_signature
-
-    def load_file(backup: Path, words: str = "", source_id: str = "") -> ClusterConfig:
-        extract_missing(context, backup, file, adapt=True, quiet=as_json)
-        config = _load_config(context, file)
-        _check_start(config, yes=yes)
-        source = Path(words) if words else backup.absolute()
-        if is_loaded(config, source):
-            return config  # the file may be gone by now
-        require_signature(backup)
-        warn = partial(echo, err=True)
-        on_loaded = partial(take_over_backups, source_id=source_id)
-        with TerminalProgress(quiet=as_json) as progress:
-            later = ledger_without_present(config, backup, progress)
-        load_new_world(
-            config,
-            backup,
-            ChangingText().show,
-            warn,
-            selection=words,
-            on_loaded=on_loaded,
-            later=later,
-            leave_out=leave_out,
-        )
-        return config
-
-    if single := selection.single_file():
-        return load_file(single)
-    cluster_file = Path(file or context.find_root().obj["cluster"] or "cluster.toml")
-    remove_scratch(cluster_file)
-    known = None
-    with suppress(ConfigError):  # the backup may supply what is missing
-        known = _load_config(context, str(cluster_file))
-    if known is not None and is_loaded(known, Path(str(selection))):
-        clear_abandoned_staging(known)
-        _check_start(known, yes=yes)
-        return known
-    with TerminalProgress(quiet=as_json) as progress:
-        if known is None:
-            assembled = assembled_beside(cluster_file, selection, None, progress)
-        else:
-            assembled = assembled_in_state(selection, known, progress)
-        with assembled as (backup, fetched):
-            return load_file(backup, str(selection), fetched.cluster_id)
 
 
 def _supervise(

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from connserver.admin.backup.restore import is_placed
-from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, SOURCE_ID, UNFINISHED, digest_of
+from connserver.admin.deploy.layout import SETTINGS, UNFINISHED
 from connserver.admin.deploy.order import decide
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import converge_plugins, converge_web_files
@@ -17,14 +15,13 @@ from connserver.admin.deploy.server.facts import feature_level
 from connserver.admin.deploy.server.former_libraries import remember_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.outcome import report_outcome
+from connserver.admin.deploy.server.restoring import load_backup
 from connserver.admin.deploy.server.steps import ThisMachine, service_of, start_service
 from connserver.admin.deploy.update import carry_out
-from connserver.admin.host.service import ACCOUNT, prepare_account
-from connserver.admin.restore.new_game import take_over_backups
+from connserver.admin.host.service import ACCOUNT
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
-from connserver.util.files import replace_file
 
 PROGRAM: Final = Path("/usr/local/bin/cs-cluster")
 
@@ -66,39 +63,14 @@ def conclude(game: GameDirectory, *, is_first: bool = False) -> bool:
 
 def _install(game: GameDirectory, new: Commands) -> None:
     game.switch()
-    _restore(game, new)
+    load_backup(game)
     try:
         start_service(new, ACCOUNT)
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
-    if game.manifest.selection:  # only now, because a restored server without a service counts as a copy
-        take_over_backups(load_cluster(game.path / SETTINGS), (game.upload / SOURCE_ID).read_text("ascii"))
     converge_plugins(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
     converge_web_files(new)
-    (game.home / BACKUP).unlink(missing_ok=True)
-    (game.home / RESTORED).unlink(missing_ok=True)
-
-
-def _restore(game: GameDirectory, new: Commands) -> None:
-    """Load the uploaded backup, if any, unless a deployment that failed afterwards has loaded it."""
-    config = load_cluster(game.path / SETTINGS)
-    backup = game.upload / BACKUP
-    restored = game.home / RESTORED
-    if not is_placed(config.local.state_dir / config.cluster.name):
-        restored.unlink(missing_ok=True)
-    if not backup.exists():
-        return
-    selection = "\0".join(game.manifest.selection).encode()  # an assembled file can differ each time
-    digest = sha256(selection).hexdigest() if selection else digest_of(backup)
-    if restored.exists() and restored.read_text("ascii") == digest:
-        print("An earlier attempt has restored the backup")
-        return
-    print("Restoring the backup")
-    prepare_account(config, ACCOUNT)
-    # An interrupted restore can be continued only from the same path.
-    new.output("up", "--from", backup.replace(game.home / BACKUP), "--yes")
-    replace_file(restored, digest)
 
 
 def link_program(game: GameDirectory) -> None:

@@ -12,23 +12,21 @@ import psutil
 
 from connserver import system
 from connserver.admin.backup.attachments import former_libraries
-from connserver.admin.backup.origin import describe_backup
-from connserver.admin.deploy.layout import BACKUP, ENVIRONMENTS, SETTINGS, SOURCE_ID
+from connserver.admin.deploy.layout import BACKUP, ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.order import Facts
-from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands, IndentedProgress
+from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
 from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
+from connserver.admin.deploy.server.restoring import plan_backup, receive_backup
 from connserver.admin.deploy.server.steps import begin_update, service_of
 from connserver.admin.deploy.wheel import locked_versions
 from connserver.admin.host.checks.production_settings import FEW_MACHINES
 from connserver.admin.host.deletions import deletions_at_start
-from connserver.admin.restore.source import Selection, describe_moment, fetch
 from connserver.config import load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
 from connserver.plugin.requirements import installed_version
-from connserver.util.files import replace_file
 
 COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
 """Marks a Python environment that has all its libraries. It never changes under a service, but must be
@@ -46,9 +44,8 @@ def prepare(game: GameDirectory) -> Facts | None:
     unit = service_of(game)
     remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)
-    if game.manifest.selection and not (game.upload / BACKUP).exists():
-        _download_backup(game)
-    former = former_libraries(backup) if (backup := game.upload / BACKUP).exists() and not unit else {}
+    restore = receive_backup(game)
+    former = former_libraries(game.upload / BACKUP) if restore else {}
     if former:
         game.record_requirements(game.record.requirements | former)
     if former or not Path(sys.prefix, COMPLETE).exists():  # an earlier attempt may have had no backup
@@ -60,21 +57,11 @@ def prepare(game: GameDirectory) -> Facts | None:
     with game.with_own_files():
         commands.run("check", "--production", omit=[FEW_MACHINES] if game.manifest.machines >= 3 else [])
         deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
+        if restore:
+            plan_backup(game, restore)
     if deletions and not game.manifest.allow_deletion:
         raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")
     return begin_update(game, unit) if unit else None
-
-
-def _download_backup(game: GameDirectory) -> None:
-    source, at, before, cluster_id = game.manifest.selection
-    selection = Selection(source, at, before, cluster_id, game.manifest.can_ask)
-    file = game.upload / BACKUP
-    print(f"Downloading the backup from {selection.source}")
-    with game.with_own_files():
-        fetched = fetch(selection, load_for_other_host(game.staged / SETTINGS), file, IndentedProgress())
-    print(f"  {describe_moment(fetched)}")
-    print(f"  {describe_backup(file).replace(str(file), 'The backup')}")
-    replace_file(game.upload / SOURCE_ID, fetched.cluster_id)
 
 
 def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> None:

@@ -138,7 +138,7 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     text = f"{where} has game data with a different cluster id ({owner})"
     if placement is None:
         note = (
-            f"{text}, as is expected after `cs-cluster restore` or the loss of this host's state directory. "
+            f"{text}, as is expected after the loss of this host's state directory. "
             "A new cluster waits for `cs-cluster recover --all`"
         )
         return Finding(note=note)

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from connserver.admin.backup import restore
-from connserver.admin.backup.restore import _try_start_group
+from connserver.admin.restore.first_start import _try_start_group
 from connserver.cluster.admin_api.recovery import BeginEra
 from connserver.protocol.ids import split_base_op
 from tests.support.status import NODES, cluster_status, route

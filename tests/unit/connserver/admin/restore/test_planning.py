@@ -12,6 +12,7 @@ from connserver.admin.backup.repository import Repository
 from connserver.admin.backup.series import Series
 from connserver.admin.restore import planning, runner, source
 from connserver.admin.restore.contents import Contents
+from connserver.admin.restore.preview import RestorePreview, describe_restore
 from connserver.admin.restore.source import Selection
 from connserver.config import ClusterConfig, Overrides, load_cluster
 from connserver.config.service_unit import ServiceUnit
@@ -104,5 +105,5 @@ def test_changes_that_an_undo_would_lack_are_announced(
 
 
 def test_a_backup_from_the_future_does_not_promise_a_loss_of_zero_seconds() -> None:
-    preview = planning.RestorePreview("vale", source.Fetched("file", MIDNIGHT + 7_200), "", 1, 1, {}, 1, [])
-    assert "LOSES all changes since then" in " ".join(planning.describe_restore(preview, MIDNIGHT))
+    preview = RestorePreview("vale", source.Fetched("file", MIDNIGHT + 7_200), "", 1, 1, {}, 1, [])
+    assert "LOSES all changes since then" in " ".join(describe_restore(preview, MIDNIGHT))

@@ -1,0 +1,26 @@
+"""Where the backup of a restore came from."""
+
+from __future__ import annotations
+
+from connserver.cluster.admin_api.base import AdminRecord
+
+
+class LaterUpdate(AdminRecord):
+    """A mark after the restored moment."""
+
+    time: float
+    label: str
+    code: str = ""
+
+
+class Fetched(AdminRecord):
+    """Where a backup came from. A single file has no `cluster_id`, and before release 0.7.0 no `time`.
+
+    `cluster_id` is that of the source's newest data, which a restore supersedes, whatever its moment.
+    """
+
+    location: str
+    time: float | None
+    cluster_id: str = ""
+    requested_time: float | None = None
+    later_updates: tuple[LaterUpdate, ...] = ()
