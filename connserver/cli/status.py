@@ -177,6 +177,8 @@ def _backup_lines(status: Status) -> Iterator[str]:
         yield f"newest data in backups: local {_data_age(ages.local_age_s)}, off-site {offsite}"
         if ages.offsite_age_s is not None and not ages.is_offsite_continuous:
             yield '  only full backups go off-site; for every change, set copy_mode = "continuous"'
+        if ages.expiry_problem:
+            yield f"  {ages.expiry_problem}"
 
 
 def _data_age(seconds: float | None) -> str:

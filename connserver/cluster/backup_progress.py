@@ -12,6 +12,7 @@ class BackupProgress(Struct, frozen=True):
     offsite_until: float = 0
     is_offsite_continuous: bool = False
     has_remote: bool = False
+    expiry_problem: str = ""
 
 
 class BackupAges(Struct, frozen=True, kw_only=True):
@@ -21,3 +22,4 @@ class BackupAges(Struct, frozen=True, kw_only=True):
     offsite_age_s: float | None = None
     is_offsite_continuous: bool = False
     has_remote: bool = False
+    expiry_problem: str = ""

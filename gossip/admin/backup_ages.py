@@ -30,6 +30,7 @@ def backup_ages(cluster: ClusterState, unix_time: float) -> BackupAges | None:
         offsite_age_s=_age(max(report.offsite_until for report in reports.values()), unix_time),
         is_offsite_continuous=any(report.is_offsite_continuous for report in current),
         has_remote=True,
+        expiry_problem=max(report.expiry_problem for report in current),
     )
 
 

@@ -8,30 +8,38 @@ import re
 import subprocess
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from connserver.admin.backup.names import FOLDER_SUFFIX
+from connserver.admin.backup.remote_errors import (
+    WRONG_PASSWORD,
+    is_undecryptable,
+    rclone_error,
+    suggest_folders,
+)
 from connserver.config import BackupConfig
 from connserver.errors import ClusterError
 from connserver.runtime.free_space import file_sizes
-from connserver.telemetry.lines import scrub
 from connserver.util.quantities import counted, data_size
 from connserver.util.text_file import versions
 
 OPTIONS: Final = ("--ask-password=false", "--stats=0", "--checkers=2", "--s3-no-head")
 """Some SFTP servers allow only ten connections. After an upload, rclone 1.60 would ask for the object's
 version, which Cloudflare R2 refuses."""
+NO_LOOKUPS: Final = ("--s3-no-head-object", "--multi-thread-streams=0")
+"""rclone would ask whether the folder is a file, which a key for one prefix may not. Multi-thread uploads
+depend on such lookups."""
 TIMEOUTS: Final = ("--retries=1", "--low-level-retries=3", "--contimeout=20s", "--timeout=2m")
 """With rclone's defaults, a silent destination goes unreported for an hour. The job has its own retries."""
 NOT_INSTALLED: Final = "rclone is not installed; install your system's package `rclone`"
 DIRECTORY_NOT_FOUND: Final = 3
 """An exit status of rclone."""
 PROGRESS_INTERVAL_S: Final = 0.5
-DETAIL_CHARS: Final = 250
-_LOG_PREFIX: Final = re.compile(r"^(<\d>)?([\d/]+ [\d:]+ )?((ERROR|NOTICE|CRITICAL) ?: )?")
-_QUERY: Final = re.compile(r'\?[^\s"]+')
-"""Services put their credentials into the query of a URL, under many names."""
+MAX_REFUSED_DELETIONS: Final = 10
+DELETION_BATCH: Final = 500
+SEARCH_TIMEOUT_S: Final = 15
+_NOT_DELETED: Final = "Couldn't delete"
 
 
 class RemoteCopy:
@@ -65,7 +73,7 @@ class RemoteCopy:
         if names:
             paths = [str(directory), self.location]
             # With --no-traverse, rclone would try to create the bucket, which a key for one bucket may not.
-            _output(self._run("copy", "--ignore-times", paths=paths, names=names))
+            _output(self._run("copy", "--ignore-times", paths=paths, names=names), is_upload=True)
 
     def download(self, names: Collection[str], directory: Path, show: Callable[[str], None]) -> None:
         """Copy those of these files that exist into a directory."""
@@ -73,13 +81,13 @@ class RemoteCopy:
             return
         paths = [self.location, str(directory.absolute())]
         # The files have their own checksums, and one that is damaged must not fail the others.
-        options = ("--transfers=6", "--retries=3", "--ignore-checksum")
+        options = ("--transfers=6", "--retries=3", "--ignore-checksum", "--multi-thread-streams=4")
         with ThreadPoolExecutor(1) as pool:
             copying = pool.submit(self._run, "copy", *options, paths=paths, names=names)
             while wait([copying], PROGRESS_INTERVAL_S).not_done:
                 size = sum(file_sizes(directory, "**/*"))
                 show(f"downloading {counted(len(names), 'file')} from {self.location}: {data_size(size)}")
-        if not _is_undecryptable(copying.result().stderr):
+        if not is_undecryptable(copying.result().stderr, "Failed to copy"):  # such files count as missing
             _output(copying.result())
 
     def has_checksums(self) -> bool:
@@ -89,7 +97,7 @@ class RemoteCopy:
         )
 
     def differing(self, names: Collection[str], directory: Path, *, download: bool = False) -> list[str]:
-        """Select the files of a directory whose copies are missing, unreadable or different."""
+        """Select the files of a directory whose copies are missing, undecryptable or different."""
         if not names:
             return []
         options = ["--one-way", "--combined=-"]
@@ -98,7 +106,8 @@ class RemoteCopy:
         result = self._run("check", *options, paths=[str(directory), self.location], names=names)
         verdicts = (line.partition(" ") for line in result.stdout.splitlines())
         differing = [name for verdict, _, name in verdicts if verdict != "=" and name in names]
-        if not differing:
+        is_unread = "failed to download" in result.stderr  # which says nothing about the copy
+        if not differing or (is_unread and not is_undecryptable(result.stderr, "failed to download")):
             _output(result)
         return differing
 
@@ -106,18 +115,60 @@ class RemoteCopy:
         """Compare the size and checksum of a file that was just uploaded."""
         _output(self._run("check", "--one-way", paths=[str(directory), self.location], names=[name]))
 
-    def remove(self, names: Collection[str]) -> None:
-        """Delete these files. By default, Backblaze B2 and Google Drive would only hide them."""
+    def check_password(self, names: Collection[str]) -> None:
+        """Read the first byte of these files, and raise if a `crypt` remote can decrypt none of them."""
         if not names:
             return
+        result = self._run("cat", "--head=1", paths=[self.location], names=names)
+        if not result.stdout and is_undecryptable(result.stderr, ": Failed to "):
+            doubt = "its backup is damaged, or " if len(names) == 1 else ""
+            raise ClusterError(f"{self.location} cannot be decrypted: {doubt}{WRONG_PASSWORD}")
+
+    def explain_absence(self) -> str:
+        """Search in and above a location without backups. Return the cause and its remedy, or ""."""
+        # rclone 1.60 mentions the names that it cannot decrypt only in its debug log.
+        options = ["--quiet=false", "-vv", "--files-only", "--recursive", "--max-depth=3"]
+        options += [f"--filter=- *{FOLDER_SUFFIX}/**", "--filter=+ *.backup", "--filter=- *"]
+        remote, colon, path = self.location.rpartition(":")
+        cause = ""
+        for folder in (PurePosixPath(path), *PurePosixPath(path).parents):
+            place = f"{remote}{colon}{folder if folder.parts else ''}"
+            try:
+                result = self._run("lsf", *options, paths=[place], timeout_s=SEARCH_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                break
+            files = (folder / name for name in result.stdout.splitlines())
+            if advice := suggest_folders(files, remote + colon):
+                return cause + advice
+            if re.search("Skipping undecryptable .*(padding|UTF-8|control char)", result.stderr):
+                return WRONG_PASSWORD
+            if result.returncode == DIRECTORY_NOT_FOUND:
+                cause = f"the bucket or folder {place} does not exist; "
+        return f"{cause}check its name" if cause else ""
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Delete these files in order. A locked bucket may have millions, so a few refusals end that."""
+        failures = ""
+        batch_size = MAX_REFUSED_DELETIONS
+        while names and failures.count(_NOT_DELETED) < MAX_REFUSED_DELETIONS:
+            failures += self._delete(names[:batch_size])
+            names = names[batch_size:]
+            batch_size = DELETION_BATCH
+        if failures:
+            raise rclone_error("delete", failures)
+
+    def _delete(self, names: Sequence[str]) -> str:
+        """Return the errors about single files. By default, B2 and Google Drive would only hide files."""
         permanently = ("--b2-hard-delete", "--drive-use-trash=false")
-        if self._run("delete", *permanently, paths=[self.location], names=names).returncode:
-            # A restricted key or an object lock permits only hiding.
-            _output(self._run("delete", paths=[self.location], names=names))
+        if not self._run("delete", *permanently, paths=[self.location], names=names).returncode:
+            return ""
+        # A restricted key or an object lock permits only hiding.
+        result = self._run("delete", paths=[self.location], names=names)
+        return result.stderr if _NOT_DELETED in result.stderr else _output(result)
 
     def command(self, verb: str, *options: str) -> list[str]:
         """Return the arguments that start rclone with this remote's configuration."""
-        command = ["rclone", verb, *OPTIONS, *TIMEOUTS, *options]
+        command = ["rclone", verb, *OPTIONS, *NO_LOOKUPS, *TIMEOUTS, *options]
         file = self._config_file
         if file is None:
             return command
@@ -126,7 +177,12 @@ class RemoteCopy:
         return [*command, f"--config={file}"]
 
     def _run(
-        self, verb: str, *options: str, paths: Sequence[str], names: Collection[str] = ()
+        self,
+        verb: str,
+        *options: str,
+        paths: Sequence[str],
+        names: Collection[str] = (),
+        timeout_s: float | None = None,
     ) -> subprocess.CompletedProcess[str]:
         command = self.command(verb, "--quiet", *options)
         if names:
@@ -140,31 +196,13 @@ class RemoteCopy:
                 encoding="utf-8",
                 errors="replace",
                 check=False,
+                timeout=timeout_s,
             )
         except FileNotFoundError:
             raise ClusterError(NOT_INSTALLED) from None
 
 
-def _is_undecryptable(errors: str) -> bool:
-    """Whether all errors are those of damaged files behind a `crypt` remote, which then count as missing."""
-    lines = [line for line in errors.splitlines() if "Failed to copy" in line]
-    return bool(lines) and all(
-        re.search("decrypted block|encrypted|block header|unexpected EOF", line) for line in lines
-    )
-
-
-def _output(result: subprocess.CompletedProcess[str]) -> str:
+def _output(result: subprocess.CompletedProcess[str], *, is_upload: bool = False) -> str:
     if result.returncode:
-        raise rclone_error(result.args[1], result.stderr)
+        raise rclone_error(result.args[1], result.stderr, is_upload=is_upload)
     return result.stdout
-
-
-def rclone_error(verb: str, output: str) -> ClusterError:
-    """Describe a failure of rclone by the first line of its output, without credentials."""
-    # rclone also complains that it cannot save what it has learned about a server, but goes on.
-    lines = (line for line in output.strip().splitlines() if "Failed to save config" not in line)
-    first = _LOG_PREFIX.sub("", next(lines, output.strip()))
-    detail = scrub(_QUERY.sub("", first))[:DETAIL_CHARS]
-    return ClusterError(
-        f"`rclone {verb}` failed ({detail}); check copy_to and rclone_config_file under [backup]"
-    )

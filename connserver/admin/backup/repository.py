@@ -12,6 +12,7 @@ from typing import Final
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.names import FOLDER_SUFFIX, parse_name
 from connserver.admin.backup.remote_copy import RemoteCopy
+from connserver.admin.backup.remote_errors import suggest_folders
 from connserver.config import BackupConfig, ClusterConfig, Locations
 from connserver.errors import ClusterError
 
@@ -40,6 +41,21 @@ class Repository:
                 "in cluster.toml"
             )
         return Catalog((entry for entry in entries if entry.cluster == cluster), self.location)
+
+    def find_problem(self, catalog: Catalog) -> str:
+        """Say why this place's catalog has no backups, or return "". Raises if the password is wrong."""
+        if catalog.fulls:
+            if self._remote is not None:
+                # The password may have been changed, and then still opens the oldest or the newest files.
+                samples = (catalog.fulls[0], catalog.fulls[-1], *catalog.bases[-1:])
+                self._remote.check_password({entry.name for entry in samples})
+            return ""
+        if self._remote is not None:
+            advice = self._remote.explain_absence()
+        else:
+            folder = Path(self.location)
+            advice = suggest_folders([*folder.glob("*/*.backup"), *folder.glob("*/*/*.backup")])
+        return f"{self.location} has no backups: {advice or 'check that path, and `copy_to` under [backup]'}"
 
     def fetch(self, names: Sequence[str], scratch: Path, show: Callable[[str], None]) -> Path:
         """Return a directory with those of these files that exist. Remote ones are copied to `scratch`."""

@@ -18,6 +18,7 @@ from connserver.admin.backup.job.continuous import STEP_INTERVAL_S, ContinuousBa
 from connserver.admin.backup.job.full_backups import FullBackups
 from connserver.admin.backup.job.housekeeping import Housekeeping
 from connserver.admin.backup.job.offsite import OffsiteCopy
+from connserver.admin.backup.remote_errors import RemoteFull
 from connserver.admin.backup.retention import HOUR_S
 from connserver.admin.copies import is_copy
 from connserver.admin.host.checks.stored_state import stored_cluster_id
@@ -168,7 +169,17 @@ class Backups:
             offsite_until=offsite_until,
             is_offsite_continuous=self._is_offsite_continuous,
             has_remote=self._has_remote,
+            expiry_problem=self._expiry_problem,
         )
+
+    @property
+    def _expiry_problem(self) -> str:
+        """Not a `problem`: that would fail deployments, although a bucket may be locked on purpose."""
+        error = self._offsite.expiring.error
+        if error is None or not self._offsite.is_uploader:
+            return ""
+        summary = f"Expired backups cannot be deleted from {self._config.copy_to}"
+        return with_detail(f"{summary}. If that is intended, give the bucket a lifecycle rule.", str(error))
 
     @property
     def _is_offsite_continuous(self) -> bool:
@@ -185,7 +196,16 @@ class Backups:
         if max(self._taking.running_s, self._copying.running_s) > hours * HOUR_S:
             overdue = f"A backup is overdue: it has not finished after {counted(hours, 'hour')}."
             return f"{overdue} Check PostgreSQL, the disk and the destination of the copy.", ""
-        return late, ""
+        return late or self._audit_problem(), ""
+
+    def _audit_problem(self) -> str:
+        if not self._offsite.is_uploader:
+            return ""
+        if error := self._offsite.repairing.error:
+            return self._failure(f"A damaged copy at {self._config.copy_to} cannot be replaced", error)
+        if error := self._offsite.auditing.error:
+            return self._failure(f"The copies at {self._config.copy_to} cannot be verified", error)
+        return ""
 
     def _late_data(self, now: float) -> str:
         """Describe the problem if the newest local or off-site data is too old, or return "".
@@ -205,7 +225,8 @@ class Backups:
             reason = self._stepping.error or "PostgreSQL or the disk is slow; see `cs-cluster status`"
             return self._failure(f"The newest data in this machine's backups {too_old}", reason)
         if max(progress.offsite_until, self._sending_since) < oldest:
-            reason = self._sending.error or "the upload is slow; check the network and the remote"
+            error = self._sending.error or self._offsite.repairing.error
+            reason = error or "the upload is slow; check the network and the remote"
             return self._failure(f"The newest data at {self._config.copy_to} {too_old}", reason)
         return ""
 
@@ -215,6 +236,8 @@ class Backups:
             advice = f"Check that the cluster's account can write to {self._directory.path}. {advice}"
         elif isinstance(reason, StorageError):
             advice = f"Check PostgreSQL with `cs-cluster status`. {advice}"
+        elif isinstance(reason, RemoteFull) and self._expiry_problem:
+            advice = f"Expired backups cannot be deleted there; let the key delete files. {advice}"
         return with_detail(f"{summary}. {advice}.", str(reason))
 
 

@@ -16,14 +16,20 @@ log = telemetry.get_logger(__name__)
 class Activity:
     """Calls `work` with the Unix time at intervals. After a failure, it waits for `retry_s`, if given.
 
-    `error` is why the last run failed, or None.
+    `error` is why the last run failed, or None. Unless it `is_essential`, that is no failure of the backups.
     """
 
     def __init__(
-        self, work: Callable[[float], None], interval_s: float, retry_s: Backoff | None = None
+        self,
+        work: Callable[[float], None],
+        interval_s: float,
+        retry_s: Backoff | None = None,
+        *,
+        is_essential: bool = True,
     ) -> None:
         self.error: Exception | None = None
         self._work = work
+        self._is_essential = is_essential
         self._interval_s = interval_s
         self._retry_s = retry_s
         self._failures = 0
@@ -63,7 +69,9 @@ class Activity:
         try:
             self._work(now)
         except (ConnServerError, OSError) as error:
-            if self._retry_s or not self._failures:  # not every few seconds
+            if not self._is_essential:
+                log.warning("backup.postponed", reason=str(error))
+            elif self._retry_s or not self._failures:  # not every few seconds
                 log.warning("backup.failed", reason=str(error))
             self.error = error
             self._failures += 1

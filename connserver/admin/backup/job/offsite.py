@@ -3,7 +3,8 @@
 Two threads share the work, so that a large upload delays no step: `send_steps` uploads each new one,
 and `synchronize` everything else that the remote lacks. Nothing on this machine waits for either.
 
-Invariant: a file is verified before it replaces its copy, so local damage never spreads to the remote.
+Invariants: a file is verified before it replaces its copy, so local damage never spreads to the remote. The
+remote keeps its newest moment, even if the next full backup then does not fit.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from connserver import telemetry
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.integrity import verify_increment
+from connserver.admin.backup.job.activity import Activity
 from connserver.admin.backup.job.full_backups import FullBackups
 from connserver.admin.backup.job.housekeeping import discard_increment, share_of_hour
 from connserver.admin.backup.job.rclone_server import RcloneServer
@@ -27,15 +29,20 @@ from connserver.admin.backup.job.uploader_choice import UploaderChoice
 from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
 from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, parse_name
 from connserver.admin.backup.remote_copy import RemoteCopy
+from connserver.admin.backup.remote_errors import RemoteFull, RemoteRefusal
 from connserver.admin.backup.retention import DAY_HOURS, HOUR_S, expired
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S, last_scheduled_time
 from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
 from connserver.storage.increment_file import DamagedFile, Position
+from connserver.util.backoff import Backoff
 
 MAX_QUEUED_FILES: Final = 30
 """After a longer outage, `synchronize` catches up, because it can skip steps and upload in parallel."""
 DOWNLOAD_PERIOD_HOURS: Final = 7 * DAY_HOURS
 """A remote without checksums is read back once in this time."""
+AUDIT_RETRY_S: Final = Backoff(60.0, HOUR_S)
+EXPIRY_RETRY_S: Final = Backoff(900.0, 6 * HOUR_S)
 
 log = telemetry.get_logger(__name__)
 
@@ -57,12 +64,18 @@ class OffsiteCopy:
         self._remote = RemoteCopy(config.backup, config.file.parent)
         self._server = RcloneServer(self._remote)
         self._listed_at = 0.0
-        """When the remote was last listed; 0 makes the next `synchronize` list it."""
-        self._audited_at = 0.0
-        """The `_listed_at` of the last search for damaged copies. Each listing is followed by one search.
-
-        While it is 0, that search also covers all files of the newest moment.
-        """
+        self._is_listing_due = True
+        self._is_expiry_due = False
+        self._audited_hour: float | None = None
+        """The last hour whose share of the copies was compared, even if that failed."""
+        self._is_recheck_requested = False
+        self._damaged: set[str] = set()
+        """The names of the copies that differ from their files. A bucket may refuse to replace them."""
+        self._is_full = False
+        """Whether the remote has lacked room during this `synchronize`."""
+        self.auditing = Activity(self._audit, 0, AUDIT_RETRY_S)
+        self.repairing = Activity(self._repair, 0, AUDIT_RETRY_S)
+        self.expiring = Activity(self._expire, 0, EXPIRY_RETRY_S, is_essential=False)
         self._is_streaming = False
         """Whether `send_steps` uploads. Only `synchronize` sets it, after it has listed the remote."""
         self._lock = threading.RLock()
@@ -85,33 +98,42 @@ class OffsiteCopy:
         with self._lock:
             names = [name for name in dict.fromkeys(self._queue) if name not in self._copies]
         for name in names:
-            if (self._directory.path / name).exists():
+            if name in self._damaged or not (self._directory.path / name).exists():
+                continue
+            try:
                 self._server.upload(name, self._directory.path)
-                self._add_copies([name])
+            except RemoteRefusal:
+                self._is_listing_due = True  # an earlier attempt may have arrived without its answer
+                raise
+            self._add_copies([name])
 
     def check_again(self) -> None:
-        """Make the next `synchronize` list and verify the remote."""
-        self._listed_at = 0.0
-        self._audited_at = 0.0
+        """Make the next `synchronize` list and verify the remote, and repeat what has failed."""
+        self._is_listing_due = True
+        self._is_recheck_requested = True
+        for stage in (self.auditing, self.repairing, self.expiring):
+            stage.wake()
 
     def synchronize(self, now: float) -> None:
-        """Upload what the remote lacks. Once an hour, also find damaged copies, and remove expired ones."""
-        if now // HOUR_S != self._listed_at // HOUR_S:
+        """Upload what the remote lacks, or raise. The other stages run anyway, and keep their own errors."""
+        if self._is_listing_due or now // HOUR_S != self._listed_at // HOUR_S:
             self._list(now)
         self._choose_uploader(now)
-        is_streaming = self.is_uploader and self.is_continuous
-        if is_streaming:
-            self._declare_continuous()
-        self._is_streaming = is_streaming
+        if not (self.is_uploader and self.is_continuous):
+            self._is_streaming = False
         if not self.is_uploader:
             return
-        has_new_full = self._upload_missing(now)
-        is_audit_due = self._audited_at != self._listed_at
-        if is_audit_due and self._find_damage(now):
+        self._is_full = False
+        try:
             self._upload_missing(now)
-        if is_audit_due or has_new_full:
-            self._expire(now)
-        self._audited_at = self._listed_at
+        except RemoteFull:
+            if not self._make_room(now):
+                raise
+            self._list(now)
+            self._upload_missing(now)
+        finally:
+            for stage in (self.auditing, self.repairing, self.expiring):
+                stage.run_once(now)
 
     def close(self) -> None:
         """End rclone."""
@@ -136,7 +158,7 @@ class OffsiteCopy:
             file = Path(folder, name)
             file.parent.mkdir()
             file.write_bytes(b"This remote gets continuous backups; see copy_mode in cluster.toml.\n")
-            self._remote.upload([name], Path(folder))
+            self._send([name], Path(folder))
         self._add_copies([name])
 
     def _list(self, now: float) -> None:
@@ -151,56 +173,114 @@ class OffsiteCopy:
                 if (self._directory.path / name).stat().st_size != sizes[name]:
                     suspects.append(name)
         # If the sizes differ and the local file is intact, it is the copy that is damaged.
-        damaged_copies = self._intact(local, suspects)
-        intact = sizes.keys() - damaged_copies
+        self._damaged.update(self._intact(local, suspects))
+        self._damaged.intersection_update(sizes, local.names)
+        intact = sizes.keys() - self._damaged
         if self.is_uploader:
             _report_lost((known - intact) & local.names)
         self._remove_copies(known - intact)
         self._add_copies(intact)
         self._listed_at = now
+        self._is_listing_due = False
+        self._is_expiry_due = True
 
-    def _upload_missing(self, now: float) -> bool:
-        """Return whether a full backup was among the files."""
+    def _plan(self, local: Catalog, now: float) -> list[list[str]]:
+        remote = self._remote_catalog()
+        return plan_uploads(local, remote, self._config, now, is_continuous=self.is_continuous)
+
+    def _upload_missing(self, now: float) -> None:
+        if self.is_continuous:
+            self._declare_continuous()
+            self._is_streaming = True
         local = self._local_catalog()
-        has_new_full = False
-        for batch in plan_uploads(
-            local, self._remote_catalog(), self._config, now, is_continuous=self.is_continuous
-        ):
+        for batch in self._plan(local, now):
             with self._lock:
                 streamed = set(self._queue) if self._is_streaming else set()
-            names = self._intact(local, [name for name in batch if name not in streamed])
-            self._remote.upload(names, self._directory.path)
-            for full in (full for full in local.fulls if full.name in names):
-                self._remote.verify(full.name, self._directory.path)
-                log.info("backup.copied", file=full.name)
-                has_new_full = True
-            self._add_copies(names)
-        return has_new_full
+            self._upload(local, set(batch) - streamed - self._damaged)
 
-    def _find_damage(self, now: float) -> bool:
-        """Compare this hour's share of the copies with their files, and forget those that differ."""
+    def _repair(self, now: float) -> None:
+        if self._damaged:
+            local = self._local_catalog()
+            for batch in self._plan(local, now):
+                self._upload(local, self._damaged.intersection(batch))
+
+    def _upload(self, local: Catalog, batch: set[str]) -> None:
+        names = self._intact(local, sorted(batch))
+        self._send(names, self._directory.path)
+        for full in (full for full in local.fulls if full.name in names):
+            if self._remote.differing([full.name], self._directory.path):
+                self._damaged.add(full.name)
+                raise ClusterError(f"{full.name} was damaged by its upload; check the remote")
+            log.info("backup.copied", file=full.name)
+            self._is_expiry_due = True
+        self._damaged.difference_update(names)
+        self._add_copies(names)
+
+    def _send(self, names: list[str], folder: Path) -> None:
+        try:
+            self._remote.upload(names, folder)
+        except ClusterError as error:
+            self._is_listing_due = True  # some files may have arrived, and a bucket may refuse them twice
+            self._is_full = isinstance(error, RemoteFull)
+            raise
+
+    def _audit(self, now: float) -> None:
+        """Compare this hour's share of the copies with their files, and leave damaged ones to `_repair`."""
+        is_first = self._audited_hour is None
+        is_new_hour = self._audited_hour != now // HOUR_S
+        is_recheck = self._is_recheck_requested
+        if not (is_new_hour or is_recheck or self.auditing.error):
+            return
+        self._audited_hour = now // HOUR_S
+        self._is_recheck_requested = False
         local = self._local_catalog()
+        copies = self._remote_catalog().names
         # Downloads can cost money too, so only a remote that gets increments has them.
         download = self.is_continuous and not self._remote.has_checksums()
-        names = share_of_hour(local.names, now, DOWNLOAD_PERIOD_HOURS if download else DAY_HOURS)
-        if not self._audited_at and (newest := local.find_moment(now + CLOCK_TOLERANCE_S)):
+        # Restarts and retries can be frequent, so they download only one small file.
+        probe = [base for base in local.bases if base.name in copies][-1:]
+        names = {base.name for base in probe}
+        if not download:
+            names |= share_of_hour(local.names, now, DAY_HOURS)
+        elif is_new_hour and not is_first:
+            names |= share_of_hour(local.names, now, DOWNLOAD_PERIOD_HOURS)
+        newest = local.find_moment(now + CLOCK_TOLERANCE_S)
+        if newest and (is_recheck or (is_first and not download)):
             names.update(local.files_of(newest))
-        names &= self._remote_catalog().names
-        damaged = self._intact(local, self._remote.differing(names, self._directory.path, download=download))
+        differing = self._remote.differing(names & copies, self._directory.path, download=download)
+        for base in probe:
+            if base.name in differing and base.full in copies:
+                self._remote.check_password([base.name, base.full])
+        damaged = self._intact(local, differing)
         _report_lost(damaged)
+        self._damaged.update(damaged)
         self._remove_copies(damaged)
-        return bool(damaged)
+
+    def _make_room(self, now: float) -> bool:
+        """Return whether any copy was removed."""
+        before = self._remote_catalog().names
+        self.expiring.run_once(now)
+        return bool(before - self._remote_catalog().names)
 
     def _expire(self, now: float) -> None:
-        catalog = self._remote_catalog()
-        series = self._directory.series
-        taken = series.among(catalog.names).values()
         # While full backups fail, the earlier ones may be all that can repair the game.
-        if max(taken, default=0) < last_scheduled_time(self._config, now):
+        is_current = self._fulls.taken_at >= last_scheduled_time(self._config, now)
+        if not is_current or not (self._is_expiry_due or self._is_full):
             return
-        names = expired(catalog, self._config, now)
+        remote = self._remote_catalog()
+        waiting = []
+        if self._is_full:  # the backups that they will displace must leave first
+            local = self._local_catalog()
+            planned = {name for batch in self._plan(local, now) for name in batch}
+            waiting = [full for full in local.fulls if full.name in planned]
+        removable = set(remote.names)
+        if newest := remote.find_moment(now + CLOCK_TOLERANCE_S):
+            removable.difference_update(remote.files_of(newest))
+        outdated = expired(Catalog([*remote.entries, *waiting]), self._config, now)
+        names = [name for name in outdated if name in removable]
         self._remote.remove(names)
         self._remove_copies(names)
+        self._is_expiry_due = False
 
     def _intact(self, local: Catalog, names: Iterable[str]) -> list[str]:
         """Select the local files that are undamaged. Damaged increments are deleted."""

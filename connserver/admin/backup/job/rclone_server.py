@@ -21,7 +21,8 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import IO, Final
 
-from connserver.admin.backup.remote_copy import NOT_INSTALLED, RemoteCopy, rclone_error
+from connserver.admin.backup.remote_copy import NOT_INSTALLED, RemoteCopy
+from connserver.admin.backup.remote_errors import rclone_error
 from connserver.errors import ClusterError
 from connserver.storage.account import death_signal_program
 
@@ -61,7 +62,7 @@ class RcloneServer:
         timeout_s = TIMEOUT_S + (directory / name).stat().st_size / MIN_BYTES_PER_S
         if problem := self._call("operations/copyfile", request, timeout_s):
             self.close()  # the next process reads the configuration again, which may have been corrected
-            raise rclone_error("copy", problem)
+            raise rclone_error("copy", problem, is_upload=True)
 
     def close(self) -> None:
         """End the process, if it runs."""
