@@ -40,6 +40,13 @@ def is_copy(config: ClusterConfig) -> bool:
     return bool(_evidence(config)) and not _is_exempt(config)
 
 
+def serves_other_domain(config: ClusterConfig, domain: str) -> bool:
+    """Whether this machine may be a staging server for the game at `domain`, with its own cluster.toml."""
+    if config.local.runs_as == "production" or not domain:
+        return False
+    return config.https.domain not in ("", domain)
+
+
 def copy_notice(config: ClusterConfig) -> str:
     """Tell the operator that this machine is a copy, or may be one. Returns "" if that changes nothing."""
     if notice := isolation_notice(config):

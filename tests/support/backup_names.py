@@ -23,7 +23,7 @@ class NamedBackups:
         self.start_chain()
 
     def catalog(self):
-        return Catalog.of(self.names, "game").of_game(self.series.cluster_id)
+        return Catalog.of(self.names, "game").kept_by(self.series.cluster_id)
 
     def start_chain(self):
         self.chains += 1

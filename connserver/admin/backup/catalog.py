@@ -14,19 +14,24 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby
-from math import inf
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
+from connserver.admin.backup.branches import Branch
+from connserver.admin.backup.descent import Descent
 from connserver.admin.backup.names import (
     ID_CHARS,
-    RESTORE,
+    MAX_CHAINS,
     Base,
     ChangeFile,
+    Ending,
     Entry,
     Full,
     Increment,
+    Role,
+    is_restore_mark,
     parse_name,
+    records_descent,
 )
 from connserver.admin.backup.names import Mark as Mark
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S
@@ -75,11 +80,19 @@ class Period:
 
 
 class Catalog:
-    """The backup files at one location. All its lists are oldest first."""
+    """The backup files at one location. All its lists are oldest first: by `order`, and then by time.
 
-    def __init__(self, entries: Iterable[Entry], location: str = "the backup directory") -> None:
+    `order` has cluster IDs, each before its successor. The last one is the `head`.
+    """
+
+    def __init__(
+        self, entries: Iterable[Entry], location: str = "the backup directory", order: Sequence[str] = ()
+    ) -> None:
         self.location = location
-        self.entries = sorted(entries, key=attrgetter("time", "name"))
+        self.order = order
+        self.head = order[-1] if order else ""
+        self.ranks = defaultdict(int, {cluster_id: rank for rank, cluster_id in enumerate(order, 1)})
+        self.entries = sorted(entries, key=lambda each: (self.age_key(each), each.name))
         self.fulls = [entry for entry in self.entries if isinstance(entry, Full)]
         self.bases = [entry for entry in self.entries if isinstance(entry, Base)]
         self.change_files = [entry for entry in self.entries if isinstance(entry, ChangeFile)]
@@ -111,33 +124,92 @@ class Catalog:
             chains[increment.chain].append(increment)
         return dict(chains)
 
+    def age_key(self, item: Entry | Moment) -> tuple[int, float]:
+        """Return what sorts a file or moment after the earlier ones."""
+        return self.ranks[item.cluster_id], item.time
+
     def without(self, names: Collection[str]) -> Catalog:
         """The catalog of the other files."""
-        return Catalog((entry for entry in self.entries if entry.name not in names), self.location)
+        return Catalog(
+            (entry for entry in self.entries if entry.name not in names), self.location, self.order
+        )
 
     def of_game(self, cluster_id: str = "") -> Catalog:
-        """Select the game data with this ID, and the earlier data that restores have replaced.
+        """Select a line: the game data with this ID, and its predecessors up to where it left them.
 
         Without an ID, raises ClusterError if there is a choice: the newest backup may be that of a server
         which was started empty by mistake.
         """
-        replaced = {mark.cluster_id: mark.time for mark in self.marks if mark.label == RESTORE}
-        if cluster_id:
-            short_id = cluster_id[:ID_CHARS]
-            ended = replaced.get(short_id, inf)
-            chosen = {short_id, *(each for each, time in replaced.items() if time < ended)}
-            return Catalog((entry for entry in self.entries if entry.cluster_id in chosen), self.location)
-        candidates = [each for each in self.cluster_ids if each not in replaced]
-        if len(candidates) > 1:
-            raise ClusterError(
-                f"{self.location} has backups of unrelated game data: "
-                f"{'; '.join(map(self._describe, candidates))}. Choose one with --cluster-id"
-            )
-        return self
+        if not cluster_id and not self.fulls:
+            return self
+        head = cluster_id[:ID_CHARS] or self._only_head()
+        descent = Descent.of(self.entries, head)
+        order = [head]
+        entries = set(self._by_id[head])
+        for parent in descent.line(head):
+            order.append(parent.ending.cluster_id)
+            entries.update(self._files_until(parent.ending))
+            marks = filter(is_restore_mark, self._by_id[parent.ending.cluster_id])
+            entries.update(mark for mark in marks if mark.time == parent.time)
+        return Catalog(entries, self.location, order[::-1])
 
-    def _describe(self, cluster_id: str) -> str:
+    def _only_head(self) -> str:
+        descent = Descent.of(self.entries).leading_to(self.cluster_ids)
+        heads = [each for each in self.cluster_ids if not descent.replacement(each)] or self.cluster_ids
+        if len(heads) > 1:
+            are_related = descent.relatives(heads[0]).issuperset(heads)
+            what = "several servers that went on from the same data" if are_related else "unrelated game data"
+            spans = "; ".join(str(self.span(each)) for each in heads)
+            raise ClusterError(
+                f"{self.location} has backups of {what}: {spans}. Each lacks the others' changes and "
+                "payments. Choose one with --cluster-id"
+            )
+        return heads[0]
+
+    def kept_by(self, cluster_id: str) -> Catalog:
+        """Select what a server may expire: its own files, and those of replaced data that has not gone on."""
+        head = cluster_id[:ID_CHARS]
+        descent = Descent.of(self.entries, head).leading_to([head])
+        ended = set()
+        for ending in (each.ending for each in descent.successions):
+            later = set(self._by_id[ending.cluster_id]).difference(self._files_until(ending))
+            if not any(isinstance(entry, Full | Increment) for entry in later):
+                ended.add(ending.cluster_id)
+        order = [*sorted(ended - {head}, key=lambda each: (len(descent.ancestry(each)), each)), head]
+        return Catalog((entry for each in order for entry in self._by_id[each]), self.location, order)
+
+    def rivals(self, head: str) -> set[str]:
+        """Return the related IDs that this one has not replaced, or that have gone on since."""
+        return Descent.of(self.entries, head).relatives(head).difference(self.kept_by(head).order)
+
+    def ending(self, cluster_id: str, role: Role) -> Ending:
+        """Say where some game data ends now."""
+        files = self._by_id[cluster_id]
+        chains = tuple(sorted({entry.chain for entry in files if isinstance(entry, Increment | Base)}))
+        # The record of a restore may be dated by another server's clock.
+        time = max((entry.time for entry in files if not records_descent(entry)), default=0.0)
+        return Ending(cluster_id, role, time, chains if len(chains) <= MAX_CHAINS else ())
+
+    def _files_until(self, ending: Ending) -> list[Entry]:
+        files = self._by_id[ending.cluster_id]
+        later = {entry.name for entry in files if entry.time > ending.time}
+        if ending.chains:
+            chained = (entry for entry in files if isinstance(entry, Increment | Base))
+            later.update(entry.name for entry in chained if entry.chain not in ending.chains)
+        later.update([base.full for base in self.bases if base.name in later])
+        return [entry for entry in files if entry.name not in later]
+
+    @cached_property
+    def _by_id(self) -> defaultdict[str, list[Entry]]:
+        by_id = defaultdict(list)
+        for entry in self.entries:
+            by_id[entry.cluster_id].append(entry)
+        return by_id
+
+    def span(self, cluster_id: str) -> Branch:
+        """Return the first and last moment of one of the `cluster_ids`."""
         times = [moment.time for moment in self.moments if moment.cluster_id == cluster_id]
-        return f"{cluster_id}, from {format_time(times[0])} to {format_time(times[-1])}"
+        return Branch(cluster_id, times[0], times[-1])
 
     @cached_property
     def moments(self) -> list[Moment]:
@@ -149,7 +221,7 @@ class Catalog:
         for full in self.fulls:
             if full.name not in continued:
                 moments.append(Moment(finished.get(full.name, full.time), full.cluster_id, full.name))
-        return sorted(moments, key=attrgetter("time"))
+        return sorted(moments, key=self.age_key)
 
     def _chain_moments(self, chain: str) -> Iterable[Moment]:
         bases = [base for base in self.bases if base.chain == chain and base.full in self.names]
@@ -170,7 +242,10 @@ class Catalog:
                 "`cs-cluster backup list`"
             )
         if time is None:
-            return self.find_moment(clock.time() + CLOCK_TOLERANCE_S) or self.moments[-1]
+            last = self.moments[-1]
+            current = self.find_moment(clock.time() + CLOCK_TOLERANCE_S) or last
+            # A successor whose clock is ahead must not lose to the data that it has replaced.
+            return current if current.cluster_id == last.cluster_id else last
         if moment := self.find_moment(time):
             return moment
         raise ClusterError(
@@ -178,10 +253,11 @@ class Catalog:
             f"{format_time(self.moments[0].time)}"
         )
 
-    def find_moment(self, time: float) -> Moment | None:
-        """Return the latest moment that is not after `time`, if there is one."""
-        count = bisect_right(self.moments, time, key=attrgetter("time"))
-        return self.moments[count - 1] if count else None
+    def find_moment(self, time: float, cluster_id: str = "") -> Moment | None:
+        """Return the latest moment that is not after `time`, nor of a successor of `cluster_id`."""
+        rank = self.ranks[cluster_id or self.head]
+        earlier = (moment for moment in reversed(self.moments) if moment.time <= time)
+        return next((moment for moment in earlier if self.ranks[moment.cluster_id] <= rank), None)
 
     def route(self, moment: Moment) -> list[Increment]:
         """Return the fewest increments that lead from a moment's full backup to the moment, in order."""
@@ -208,13 +284,14 @@ class Catalog:
     def periods(self) -> list[Period]:
         """Summarize the moments."""
         periods = []
-        for _, group in groupby(self.moments, key=attrgetter("cluster_id", "resolution", "covered_from")):
+        by_id = sorted(self.moments, key=attrgetter("cluster_id"))  # two servers may have written at once
+        for _, group in groupby(by_id, key=attrgetter("cluster_id", "resolution", "covered_from")):
             moments = list(group)
             first = moments[0]
             periods.append(
                 Period(first.cluster_id, first.time, moments[-1].time, len(moments), first.resolution)
             )
-        return periods
+        return sorted(periods, key=attrgetter("start"))
 
 
 def coverage(increments: Iterable[Increment]) -> Iterator[tuple[Increment, int]]:

@@ -6,12 +6,13 @@ import os
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from connserver import system
 from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.names import RESTORE, Ending
 from connserver.admin.backup.repository import list_directory
 from connserver.admin.backup.series import Series
 from connserver.config import ClusterConfig, Locations
@@ -38,7 +39,7 @@ class BackupDirectory:
 
     def catalog(self) -> Catalog:
         """List the backups of this game data, and of the data that it has replaced."""
-        return Catalog.of(list_directory(self.path), self.series.cluster).of_game(self.series.cluster_id)
+        return Catalog.of(list_directory(self.path), self.series.cluster).kept_by(self.series.cluster_id)
 
     def create(self, *, with_folder: bool = True) -> None:
         """Create the directory, and the folder for increments and marks."""
@@ -68,6 +69,16 @@ class BackupDirectory:
         name = self.series.mark_name(position, label)
         replace_file(self.path / name, f"{label}\n")  # some remotes refuse empty files
         return name
+
+    def write_succession(self, position: int, ending: Ending) -> None:
+        """Record that this game data has replaced other data, and mark the end of that."""
+        self.create(with_folder=False)
+        make_directory(self.path / self.series.descent_folder, 0o700)
+        system.sync_directory(self.path)
+        replace_file(self.path / self.series.succession_name(position, ending), f"{ending.role}\n")
+        if ending.role != "rival":
+            replaced = replace(self.series, cluster_id=ending.cluster_id)
+            BackupDirectory(self.path, replaced).write_mark(position, RESTORE)
 
     def remove(self, names: Iterable[str]) -> None:
         """Delete files, and the folders of replaced game data that this empties."""

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from connserver.admin.backup.branches import Branch, find_branches
 from connserver.admin.backup.names import ID_CHARS
 from connserver.admin.backup.targets import mark_name
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, ignore, operation
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError
+from connserver.util.accounts import acting_as
 
 if TYPE_CHECKING:
     from connserver.admin.backup.catalog import Catalog
-    from connserver.config import ClusterConfig
+    from connserver.admin.backup.sources import Sources
 
 
 class ListedPeriod(AdminRecord):
@@ -39,52 +42,77 @@ class ListedMark(AdminRecord):
 
 
 class RestorePoints(AdminRecord):
-    """Periods and marks, oldest first. With `needs_cluster_id`, they belong to unrelated game data."""
+    """Periods and marks, oldest first. With `needs_cluster_id`, they have no single line of descent.
+
+    `locations` has all places that were listed, and `problems` those that could not be.
+    """
 
     location: str
     periods: list[ListedPeriod]
     marks: list[ListedMark]
     needs_cluster_id: bool
+    branches: tuple[Branch, ...] = ()
+    locations: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
 
 
 @operation("backup.list", VIEWER, Effect.READS)
 def list_local_backups(admin: Admin) -> RestorePoints:
     """List this machine's scheduled backups. The console's users cannot name another source."""
-    return list_backups("", admin.config)
+    from connserver.admin.backup.sources import OWN_BACKUPS, Sources
+
+    return _list(Sources([OWN_BACKUPS], admin.config, ignore))
 
 
 def list_backups(source: str, config: ClusterConfig | None, cluster_id: str = "") -> RestorePoints:
-    """List the backups in a source of `open_repository`, or only those of some game data."""
-    from connserver.admin.backup.repository import open_repository
+    """List what a restore finds in a source, or without one. `cluster_id` limits that to one line."""
+    from connserver.admin.backup.sources import Sources, own_sources
+    from connserver.admin.host.checks.stored_state import stored_cluster_id
 
-    repository = open_repository(source, config)
-    catalog = repository.catalog(config.cluster.name if config else "")
-    needs_cluster_id = _is_mixed(catalog)
-    catalog = narrow_to(catalog, cluster_id)
+    if source or config is None:
+        return _list(Sources([source], config, ignore), cluster_id)
+    with acting_as(Locations(config).owner):  # that account can edit rclone's configuration
+        return _list(Sources(own_sources(config), config, ignore), cluster_id, stored_cluster_id(config))
+
+
+def _list(listed: Sources, cluster_id: str = "", present_id: str = "") -> RestorePoints:
+    catalog = listed.catalog
+    default_line, _ = survey(catalog)
+    needs_cluster_id = bool(catalog.fulls) and not default_line.head
+    line, branches = survey(catalog, cluster_id, present_id)
+    if cluster_id:
+        catalog = line
     periods = [
         ListedPeriod(each.cluster_id, each.start, each.end, each.moments, each.resolution)
         for each in catalog.periods()
     ]
-    return RestorePoints(repository.location, periods, _restorable_marks(catalog), needs_cluster_id)
+    locations = tuple(repository.location for repository in listed.listings)
+    marks = _restorable_marks(catalog)
+    return RestorePoints(
+        locations[0], periods, marks, needs_cluster_id, branches, locations, tuple(listed.problems)
+    )
 
 
-def narrow_to(catalog: Catalog, cluster_id: str) -> Catalog:
-    """Apply `--cluster-id`, if it is given. A typing error must not select only the replaced game data."""
-    if not cluster_id:
-        return catalog
-    if cluster_id[:ID_CHARS] not in catalog.cluster_ids:
+def select_line(catalog: Catalog, cluster_id: str, present_id: str = "") -> Catalog:
+    """Select the line of `--cluster-id`, or of the machine's data, or the only one. Raises ClusterError."""
+    if cluster_id and cluster_id[:ID_CHARS] not in catalog.cluster_ids:
         raise ClusterError(
             f"{catalog.location} has no game data with the ID {cluster_id}; see `cs-cluster backup list`"
         )
-    return catalog.of_game(cluster_id)
+    return catalog.of_game(cluster_id or present_id)
 
 
-def _is_mixed(catalog: Catalog) -> bool:
+def survey(
+    catalog: Catalog, cluster_id: str = "", present_id: str = ""
+) -> tuple[Catalog, tuple[Branch, ...]]:
+    """Return the line that a restore would select and its branches, or everything if it would refuse."""
     try:
-        catalog.of_game()
+        line = select_line(catalog, cluster_id, present_id)
     except ClusterError:
-        return len(catalog.cluster_ids) > 1
-    return False
+        if cluster_id:
+            raise
+        return catalog, find_branches(catalog, catalog.of_game(catalog.moments[-1].cluster_id))
+    return line, find_branches(catalog, line)
 
 
 def _restorable_marks(catalog: Catalog) -> list[ListedMark]:

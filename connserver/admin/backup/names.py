@@ -9,6 +9,7 @@ Names say all that a restore must know to choose its files, so a listing is the 
     GAME-ID.d/POSITION-LABEL.mark                 a restore point
     GAME-ID.d/POSITION-CHANGE.change              a `MarkedChange` that follows that restore point
     GAME-ID.d/continuous                          says that the remote gets increments
+    GAME-descent.d/ID-POSITION-ID-END-CHAINS.ROLE a `Succession`, which release 0.8.0 ignores
 
 `ID` is the beginning of the cluster ID. `connserver.storage.change_log` explains chains and positions.
 """
@@ -19,8 +20,9 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
+from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.plugin_changes import DIGEST_CHARS, describe_version
 
 TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
@@ -32,7 +34,11 @@ RESTORE: Final = "restore"
 DEPLOY: Final = "deploy"
 MAX_LABEL_CHARS: Final = 80
 VERSION_CHARS: Final = 24
-"""Keeps a name within the 143 characters that a `crypt` remote allows."""
+MAX_CHAINS: Final = 9
+"""These limits keep a name within the 143 characters that a `crypt` remote allows."""
+
+Role: TypeAlias = Literal["former", "source", "rival"]
+"""What a restore replaces: the machine's own data, other data that it loads, or a branch that it rejects."""
 
 _NAME: Final = r"(\w[\w.-]*)"
 _ID: Final = r"([0-9a-f]{8})"
@@ -44,6 +50,9 @@ _INCREMENT: Final = re.compile(rf"{_FOLDER}{_INTERVAL}\.(step|merged)")
 _BASE: Final = re.compile(rf"{_FOLDER}{_INTERVAL}-{_TIME}-{_NAME}\.base")
 _MARK: Final = re.compile(rf"{_FOLDER}(\d{{1,13}})-([\w.-]+)\.mark")
 _CHANGE: Final = re.compile(rf"{_FOLDER}(\d{{1,13}})-(\w+(?:~[\w.-]*){{5}})\.change")
+_SUCCESSION: Final = re.compile(
+    rf"{_NAME}-descent\.d/{_ID}-(\d{{1,13}})-{_ID}-(\d{{1,13}})((?:-[0-9a-f]{{8}})*)\.(former|source|rival)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +143,35 @@ class Mark(Entry):
         return ", ".join(str(change) for change in self.changes if change.plugin)
 
 
+class Ending(AdminRecord):
+    """Where replaced game data ended for its successor: at `time` by its own clock.
+
+    A server whose clock goes back starts a new chain. If `chains` are listed, any other one is thus later.
+    """
+
+    cluster_id: str
+    role: Role
+    time: float
+    chains: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Succession(Entry):
+    """Says that `cluster_id` has replaced other game data. `time` is that of the restore's mark."""
+
+    ending: Ending
+
+
+def is_restore_mark(entry: Entry) -> bool:
+    """Whether a file marks the time at which its game data was replaced."""
+    return isinstance(entry, Mark) and entry.label == RESTORE
+
+
+def records_descent(entry: Entry) -> bool:
+    """Whether a file says that game data was replaced, in this release's form or in that of 0.8.0."""
+    return isinstance(entry, Succession) or is_restore_mark(entry)
+
+
 def safe_in_name(text: str) -> str:
     """Replace the characters that not every remote allows."""
     return re.sub(r"[^A-Za-z0-9_.]", "-", text)
@@ -174,6 +212,10 @@ def parse_name(name: str) -> Entry | None:
     if match := _CHANGE.fullmatch(name):
         cluster, cluster_id, position, change = match.groups()
         return ChangeFile(name, cluster, cluster_id, int(position) / 1000, MarkedChange(*change.split("~")))
+    if match := _SUCCESSION.fullmatch(name):
+        cluster, cluster_id, position, replaced_id, end, chains, role = match.groups()
+        ending = Ending(replaced_id, cast("Role", role), int(end) / 1000, tuple(chains.split("-")[1:]))
+        return Succession(name, cluster, cluster_id, int(position) / 1000, ending)
     if match := _FULL.fullmatch(name):
         cluster, stamp, node, cluster_id = match.groups()
         try:

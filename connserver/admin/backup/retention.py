@@ -1,7 +1,7 @@
 """Decides which backup files have expired. Pure. A directory and its remote copy expire separately.
 
 Invariants: the newest moment stays, and so does every file that a remaining moment needs. The caller passes
-only one game's files (`Catalog.of_game`), so a server that starts empty never removes the backups of the
+only one game's files (`Catalog.kept_by`), so a server that starts empty never removes the backups of the
 server that it should have restored.
 """
 
@@ -12,7 +12,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from connserver.admin.backup.catalog import Catalog, Moment, latest_base, uncovered
-from connserver.admin.backup.names import RESTORE, Full
+from connserver.admin.backup.names import RESTORE, Full, records_descent
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S, last_scheduled_time
 from connserver.config import BackupConfig
 
@@ -63,7 +63,7 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
 
     # These moments must remain restorable: the steps in the window, those of the marks, and the newest.
     wanted = [moment for moment in catalog.moments if moment.end and moment.time >= since]
-    wanted += filter(None, (catalog.find_moment(mark.time) for mark in marks))
+    wanted += filter(None, (catalog.find_moment(mark.time, mark.cluster_id) for mark in marks))
     wanted += catalog.moments[-1:]
     if catalog.moments:  # later increments are waiting for the full backup that is being written
         since = min(since, catalog.moments[-1].time)
@@ -78,11 +78,7 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
     # Another machine may be uploading the full backup of a base.
     kept.update(base.name for base in catalog.bases if base.full not in catalog.names and base.time >= since)
 
-    # Without its mark, replaced game data would count as another game's, and never expire.
-    remaining_ids = {entry.cluster_id for entry in (*catalog.fulls, *catalog.increments, *catalog.bases)}
-    kept.update(
-        mark.name for mark in catalog.marks if mark.label == RESTORE and mark.cluster_id in remaining_ids
-    )
+    kept.update(entry.name for entry in catalog.entries if records_descent(entry))
     return [entry.name for entry in catalog.entries if entry.name not in kept]
 
 

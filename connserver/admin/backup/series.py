@@ -12,6 +12,7 @@ from connserver.admin.backup.names import (
     ID_CHARS,
     MAX_LABEL_CHARS,
     TIME_FORMAT,
+    Ending,
     Full,
     parse_name,
     safe_in_name,
@@ -39,6 +40,16 @@ class Series:
     def folder(self) -> str:
         """The folder of everything but the full backups."""
         return f"{self.cluster}-{self.short_id}{FOLDER_SUFFIX}"
+
+    @property
+    def descent_folder(self) -> str:
+        """The folder of the game's successions. It is small, so that a server can list it often."""
+        return f"{self.cluster}-descent{FOLDER_SUFFIX}"
+
+    def succession_name(self, position: int, ending: Ending) -> str:
+        """The name of the record that this game data has replaced other data."""
+        fields = [self.short_id, position, ending.cluster_id, round(ending.time * 1000), *ending.chains]
+        return f"{self.descent_folder}/{'-'.join(map(str, fields))}.{ending.role}"
 
     def name(self, time: float) -> str:
         """The name of a full backup that is taken at this time."""

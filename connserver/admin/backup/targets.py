@@ -63,11 +63,12 @@ def find_mark(marks: Sequence[Mark], before: str, now: float, *, can_ask: bool =
     """Return the latest mark with this name, label or action, or the latest `update`. Raises ClusterError.
 
     That is an AmbiguousMark if the mark is likely to have the bad code, or with `can_ask` if it might.
+    `marks` are oldest first, which across two servers' clocks need not be the order of their times.
     """
     wanted = " ".join(before.lower().split())
     matches = [mark for mark in marks if wanted in _spellings(mark)]
     if matches:
-        latest = max(matches, key=lambda mark: mark.time)
+        latest = matches[-1]
         # After a clock has been set back, the mark with the highest time need not be the last one.
         if len(matches) > 1 and latest.time > now + CLOCK_SKEW_S:
             raise ClusterError(
@@ -76,7 +77,7 @@ def find_mark(marks: Sequence[Mark], before: str, now: float, *, can_ask: bool =
                 "list`, and pass it as --before NAME"
             )
         if wanted.partition(" ")[0] in ("update", *UPDATES):
-            earlier = [mark for mark in marks if mark.time < latest.time]
+            earlier = marks[: marks.index(latest)]
             if not latest.changes and not can_ask:
                 return _legacy_update(latest, earlier) if wanted == "update" else latest
             doubt = _doubt(latest, earlier, wanted)

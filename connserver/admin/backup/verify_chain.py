@@ -10,8 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from connserver.admin.backup.assemble import assemble
+from connserver.admin.backup.branches import Branch
 from connserver.admin.backup.catalog import Catalog, coverage
 from connserver.admin.backup.integrity import verify_base, verify_increment
+from connserver.admin.backup.listing import survey
 from connserver.admin.backup.names import Base, Entry, Full, Increment
 from connserver.admin.backup.repository import Repository
 from connserver.admin.backup.targets import format_time
@@ -32,10 +34,16 @@ class RepositoryCheck(AdminRecord):
     size_bytes: int
     problems: list[str]
     newest: BackupContents | None
+    branches: tuple[Branch, ...] = ()
 
 
-def verify_repository(repository: Repository, catalog: Catalog, progress: Progress) -> RepositoryCheck:
-    """Read every file of a catalog, and then every object of its newest intact moment."""
+def verify_repository(
+    repository: Repository, catalog: Catalog, progress: Progress, cluster_id: str = ""
+) -> RepositoryCheck:
+    """Read every file of a catalog or of one line, and then every object of the newest intact moment."""
+    line, branches = survey(catalog, cluster_id)
+    if cluster_id:
+        catalog = line
     damaged: dict[str, str] = {}
     files = 0
     size = 0
@@ -49,8 +57,8 @@ def verify_repository(repository: Repository, catalog: Catalog, progress: Progre
                     size += _verify(folder, entry)
                 except DamagedFile as error:
                     damaged[entry.name] = str(error).replace(str(folder), repository.location)
-    intact = catalog.without(damaged)
-    problems = list(missing_files(catalog))
+    intact = line.without(damaged)
+    problems = list(missing_files(catalog, line))
     if damaged:  # a running game removes expired files meanwhile
         remaining = repository.catalog(catalog.entries[0].cluster).names
         problems += [problem for name, problem in damaged.items() if name in remaining]
@@ -60,7 +68,7 @@ def verify_repository(repository: Repository, catalog: Catalog, progress: Progre
     else:
         problems.append(f"{repository.location} has no complete backup")
     progress.show("")
-    return RepositoryCheck(repository.location, files, size, problems, newest)
+    return RepositoryCheck(repository.location, files, size, problems, newest, branches)
 
 
 def _batches(catalog: Catalog) -> Iterator[list[Full] | list[Increment]]:
@@ -79,7 +87,7 @@ def _verify(folder: Path, entry: Entry) -> int:
     return (folder / entry.name).stat().st_size
 
 
-def missing_files(catalog: Catalog) -> Iterator[str]:
+def missing_files(catalog: Catalog, line: Catalog | None = None) -> Iterator[str]:
     """Describe the files that others refer to, but that are not there."""
     for base in catalog.bases:
         if base.full not in catalog.names:
@@ -95,8 +103,13 @@ def missing_files(catalog: Catalog) -> Iterator[str]:
             if follows_gap and has_earlier_base:
                 starts.add(covered_from)
                 yield f"an increment is missing: the one that ends at {format_time(covered_from / 1000)}"
-    if catalog.increments and catalog.moments and catalog.moments[-1].time < catalog.increments[-1].time:
-        yield f"the changes after {format_time(catalog.moments[-1].time)} cannot be restored"
+    line = line or catalog
+    if (
+        line.increments
+        and line.moments
+        and line.age_key(line.moments[-1]) < line.age_key(line.increments[-1])
+    ):
+        yield f"the changes after {format_time(line.moments[-1].time)} cannot be restored"
 
 
 def _begins_a_base(increment: Increment, bases: list[Base]) -> bool:

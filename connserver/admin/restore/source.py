@@ -16,14 +16,18 @@ from msgspec.structs import replace
 
 from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.backup.assemble import assemble
+from connserver.admin.backup.branches import describe_branches, find_branches
 from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.descent import Descent
 from connserver.admin.backup.later_ledger import attach_ledger, attached_ledger, newest_ledger
-from connserver.admin.backup.names import ID_CHARS, RESTORE
+from connserver.admin.backup.listing import select_line
+from connserver.admin.backup.names import ID_CHARS, RESTORE, Ending, Mark
 from connserver.admin.backup.origin import read_origin
-from connserver.admin.backup.repository import Repository, is_repository, list_directory, open_repository
+from connserver.admin.backup.repository import is_repository, list_directory, open_repository
 from connserver.admin.backup.shortfall import describe_shortfall
-from connserver.admin.backup.targets import format_time, target_time
-from connserver.admin.copies import is_copy
+from connserver.admin.backup.sources import OWN_BACKUPS, Sources, own_sources
+from connserver.admin.backup.targets import find_mark, format_time, target_time
+from connserver.admin.copies import is_copy, serves_other_domain
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import write_errors
 from connserver.admin.restore.fetched import Fetched, LaterUpdate
@@ -36,11 +40,8 @@ from connserver.util.files import replacing
 if TYPE_CHECKING:
     from connserver.storage.backup_file import BackupFile
 
-OWN_BACKUPS: Final = ""
-"""The source that `open_repository` takes for this machine's backup directory."""
-
 CLOSE_ENOUGH_S: Final = 60
-"""A moment that is at most this much earlier than the requested one needs no search for a better one."""
+"""A moment that is at most this much earlier than the requested one needs no explanation."""
 
 
 class Selection(Struct, frozen=True):
@@ -81,20 +82,25 @@ class Selection(Struct, frozen=True):
 
 
 def describe_moment(fetched: Fetched) -> str:
-    """Name the moment, in this computer's time zone."""
+    """Name the moment and any other branches, in this computer's time zone."""
     when = "an unknown time" if fetched.time is None else format_time(fetched.time)
-    return f"The game data is that of {when}, from {fetched.location}."
+    moment = f"The game data is that of {when}, from {fetched.location}."
+    return "\n".join([moment, *describe_branches(fetched.branches)])
 
 
 def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progress: Progress) -> Fetched:
     """Write the backup that is selected in `selection.source` to `file`."""
     if (single := selection.single_file()) is None:
-        repository = open_repository(selection.source, config)
-        progress.show(f"listing {repository.location}")
-        catalog = repository.catalog(config.cluster.name if config else "")
-        catalog = catalog.of_game(selection.cluster_id)
-        fetched = _assemble(repository, catalog, selection, file, progress)
-        _attach_newest_ledger(repository, catalog, fetched, config, file, progress)
+        sources = Sources([selection.source], config, progress.show)
+        fetched = _assemble(sources, selection, config, file, progress)
+        with suppress(ClusterError):  # the game data can be restored despite damaged attachments
+            if origin := read_origin(file):
+                fetched = replace(fetched, domain=origin.domain)
+        if config and not is_copy(config) and serves_other_domain(config, fetched.domain):
+            progress.say(
+                f"Note: these backups are of {fetched.domain!r}. A server with another domain succeeds that "
+                'one only if its local.toml has runs_as = "production".'
+            )
         return fetched
     progress.show(f"copying {single.name}")
     return copy_backup(single, describe_file(single), file)
@@ -131,54 +137,19 @@ def fetch_own(
 
     `needs_ledger` is false if the present data can supply the later ledger.
     """
-    sources = [OWN_BACKUPS]
-    if config.backup.copy_to and not is_copy(config):
-        sources.append(config.backup.copy_to)
-    candidates: list[tuple[float, Repository, Catalog]] = []
-    problems: list[str] = []
     with acting_as(Locations(config).owner):  # that account can edit the backups and rclone's configuration
-        for source in sources:
-            try:
-                repository = open_repository(source, config)
-                progress.show(f"listing {repository.location}")
-                catalog = repository.catalog(config.cluster.name)
-                catalog = catalog.of_game(selection.cluster_id or present_id[:ID_CHARS])
-                target = _target(catalog, selection)
-                gap_s = (target or time.time()) - catalog.moment_at(target).time
-            except AmbiguousMark:
-                raise  # the next source may only lack the latest mark
-            except ConnServerError as error:
-                problem = str(error)
-                if problem not in problems:
-                    needs_prefix = source != OWN_BACKUPS and source not in problem
-                    problems.append(f"{source}: {problem}" if needs_prefix else problem)
-                continue
-            candidates.append((gap_s, repository, catalog))
-            if gap_s <= CLOSE_ENOUGH_S:
-                break
-        if not candidates:
-            raise ClusterError(". ".join(problems))
-        _, repository, catalog = min(candidates, key=lambda candidate: candidate[0])
-        fetched = _assemble(repository, catalog, selection, file, progress)
-        if needs_ledger:
-            _attach_newest_ledger(repository, catalog, fetched, config, file, progress)
-        return fetched
-
-
-def _attach_newest_ledger(
-    repository: Repository,
-    catalog: Catalog,
-    fetched: Fetched,
-    config: ClusterConfig | None,
-    file: Path,
-    progress: Progress,
-) -> None:
-    if fetched.requested_time is None or fetched.time == catalog.moment_at(None).time:
-        return
-    images = newest_ledger(repository, catalog, config, file.parent, progress)
-    progress.show("")
-    with write_errors(file):
-        attach_ledger(file, images)
+        sources = Sources(own_sources(config), config, progress.show)
+        for problem in sources.problems:
+            progress.say(f"Warning: {problem}.")
+        return _assemble(
+            sources,
+            selection,
+            config,
+            file,
+            progress,
+            present_id=present_id[:ID_CHARS],
+            needs_ledger=needs_ledger,
+        )
 
 
 def later_ledger(
@@ -203,10 +174,10 @@ def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress
     try:
         with acting_as(locations.owner):
             catalog = Catalog.of(list_directory(locations.backup_dir), config.cluster.name)
-            replaced = {mark.cluster_id for mark in catalog.marks if mark.label == RESTORE}
+            descent = Descent.of(catalog.entries).leading_to(catalog.cluster_ids)
             for cluster_id in catalog.cluster_ids:
                 game = catalog.of_game(cluster_id)
-                if cluster_id not in replaced and game.moment_at(None).time > since:
+                if not descent.replacement(cluster_id) and game.moment_at(None).time > since:
                     images += newest_ledger(repository, game, config, locations.backup_dir, progress)
     except (ConnServerError, OSError) as error:  # a broken disk is a reason to restore from a file
         progress.say(
@@ -216,30 +187,72 @@ def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress
     return images
 
 
-def _target(catalog: Catalog, selection: Selection) -> float | None:
-    """Return the Unix time that is selected, or None for the newest moment."""
-    if selection.cluster_id and selection.cluster_id[:ID_CHARS] not in catalog.cluster_ids:
-        raise ClusterError(
-            f"{catalog.location} has no game data with the ID {selection.cluster_id}; see `cs-cluster backup "
-            "list`"
-        )
-    return target_time(catalog.marks, selection.at, selection.before, time.time(), can_ask=selection.can_ask)
+def select_moment(
+    catalog: Catalog, selection: Selection, present_id: str = ""
+) -> tuple[Catalog, Catalog, float | None]:
+    """Return the selected line, the part of it to search, and the time, which is None for the newest."""
+    line = select_line(catalog, selection.cluster_id, present_id)
+    if selection.at or not selection.before:
+        return line, line, target_time([], selection.at, selection.before, time.time())
+    marks = _marks(catalog, line, selection, present_id)
+    mark = find_mark(marks, selection.before, time.time(), can_ask=selection.can_ask)
+    if mark.name not in line.names:
+        line = catalog.of_game(mark.cluster_id)
+    # A successor whose clock is behind has moments that seem to precede the mark.
+    later = {each.name for each in line.entries if line.ranks[each.cluster_id] > line.ranks[mark.cluster_id]}
+    return line, line.without(later), mark.time
+
+
+def _marks(catalog: Catalog, line: Catalog, selection: Selection, present_id: str) -> list[Mark]:
+    """Return a line's marks, and those of the data that its restores saved, which may be of another line."""
+    descent = Descent.of(catalog.entries)
+    marks: list[Mark] = []
+    for cluster_id in line.order:
+        if saved := descent.find(cluster_id, "former"):
+            at_restore = (mark for mark in catalog.marks if mark.time == saved.time and mark not in marks)
+            marks += [mark for mark in at_restore if mark.cluster_id == saved.ending.cluster_id]
+        marks += [mark for mark in line.marks if mark.cluster_id == cluster_id]
+    if selection.before == RESTORE:  # such a mark on the present data is another server's
+        return [mark for mark in marks if mark.cluster_id != present_id]
+    return marks
+
+
+def find_endings(catalog: Catalog, line: Catalog, selection: Selection) -> tuple[Ending, ...]:
+    """Return what a restore from a line replaces. Only an explicit choice rejects the other branches."""
+    rivals = sorted(catalog.rivals(line.head)) if selection.cluster_id else []
+    return catalog.ending(line.head, "source"), *(catalog.ending(each, "rival") for each in rivals)
 
 
 def _assemble(
-    repository: Repository, catalog: Catalog, selection: Selection, file: Path, progress: Progress
+    sources: Sources,
+    selection: Selection,
+    config: ClusterConfig | None,
+    file: Path,
+    progress: Progress,
+    *,
+    present_id: str = "",
+    needs_ledger: bool = True,
 ) -> Fetched:
-    target = _target(catalog, selection)
+    catalog = sources.catalog
+    line, searched, target = select_moment(catalog, selection, present_id)
     try:
-        _target(catalog, replace(selection, can_ask=True))
+        select_moment(catalog, replace(selection, can_ask=True), present_id)
     except AmbiguousMark as error:
         progress.say(f"Warning: {error.ambiguity.reason}; `cs-cluster backup list` shows the earlier ones.")
+    repository, files = sources.closest(searched, target)
     with write_errors(file):
-        moment = assemble(repository, catalog, target, file, progress)
-    progress.show("")
-    if shortfall := describe_shortfall(catalog, target):
+        moment = assemble(repository, files, target, file, progress)
+    if shortfall := describe_shortfall(files, target):
         progress.say(f"Warning: {shortfall}.")
-    later = tuple(
-        LaterUpdate(mark.time, mark.label, mark.code) for mark in catalog.marks if mark.time >= moment.time
+    is_earlier = target is not None and line.age_key(moment) != line.age_key(line.moment_at(None))
+    if is_earlier and (needs_ledger or line.head != present_id):
+        images = newest_ledger(*sources.closest(line, None), config, file.parent, progress)
+        with write_errors(file):
+            attach_ledger(file, images)
+    progress.show("")
+    marks = (mark for mark in line.marks if line.age_key(mark) >= line.age_key(moment))
+    later = tuple(LaterUpdate(mark.time, mark.label, mark.code) for mark in marks)
+    endings = find_endings(catalog, line, selection)
+    return Fetched(
+        repository.location, moment.time, line.head, target, later, find_branches(catalog, line), endings
     )
-    return Fetched(repository.location, moment.time, catalog.moment_at(None).cluster_id, target, later)

@@ -183,7 +183,7 @@ def _check_repository(
     context: click.Context, source: str, config: ClusterConfig | None, cluster_id: str, *, as_json: bool
 ) -> None:
     """List the problems of the scheduled backups in a directory or remote, and exit with 1 if it has any."""
-    from connserver.admin.backup.listing import narrow_to
+    from connserver.admin.backup.branches import describe_branches
     from connserver.admin.backup.repository import open_repository
     from connserver.admin.backup.verify_chain import verify_repository
 
@@ -192,7 +192,7 @@ def _check_repository(
         repository = open_repository(source, config)
         progress.show(f"listing {repository.location}")
         catalog = repository.catalog(cluster)
-        check = verify_repository(repository, narrow_to(catalog, cluster_id), progress)
+        check = verify_repository(repository, catalog, progress, cluster_id)
     if as_json:
         print_json(check)
     else:
@@ -200,6 +200,8 @@ def _check_repository(
         echo(f"{check.location}: {counted(check.files, 'file')}, {data_size(check.size_bytes)}, {verdict}.")
         for problem in check.problems:
             echo(f"  {problem}")
+        for sentence in describe_branches(check.branches):
+            echo(sentence)
         if check.newest is not None:
             _print_contents("The newest moment that can be restored", check.newest)
     if check.problems:

@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from connserver import system
+from connserver.admin.backup.branches import describe_branches
 from connserver.admin.backup.listing import ListedMark, ListedPeriod, RestorePoints, list_backups
 from connserver.admin.backup.repository import is_repository
 from connserver.admin.backup.targets import format_time
@@ -44,6 +45,8 @@ def print_backups(
     if as_json:
         print_json(points)
         return
+    for problem in points.problems:
+        echo(f"Warning: {problem}.", err=True)
     if not points.periods and is_repository(source):
         echo(f"{points.location} has no backups; check that path, and `copy_to` under [backup].")
         return
@@ -51,11 +54,13 @@ def print_backups(
         echo(f"{points.location} has no backups yet. They are written if every_hours is set under [backup].")
         return
     shows_ids = len({period.cluster_id for period in points.periods}) > 1
-    echo(f"Moments in {points.location}:")
+    echo(f"Moments in {' and '.join(points.locations) or points.location}:")
     _print_rows(points.periods, shows_ids=shows_ids, shows_all=shows_all)
     if points.marks:
         echo("\nMarks:")
         _print_rows(points.marks, shows_ids=shows_ids, shows_all=shows_all)
+    if points.branches:
+        echo("\n".join(["", *describe_branches(points.branches)]))
     if points.needs_cluster_id:
         restore += ["--cluster-id", cluster_id or "ID"]
     restore += ["--at", "TIME"]

@@ -304,7 +304,7 @@ class OffsiteCopy:
     def _remote_catalog(self) -> Catalog:
         series = self._directory.series
         with self._lock:
-            return Catalog.of(self._copies, series.cluster).of_game(series.cluster_id)
+            return Catalog.of(self._copies, series.cluster).kept_by(series.cluster_id)
 
     def _add_copies(self, names: Collection[str]) -> None:
         with self._lock:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection
 
 from connserver.admin.backup.catalog import Catalog, uncovered
-from connserver.admin.backup.names import CONTINUOUS_FILE, FOLDER_SUFFIX, RESTORE, Full
+from connserver.admin.backup.names import CONTINUOUS_FILE, FOLDER_SUFFIX, Full, records_descent
 from connserver.admin.backup.retention import expired
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S, last_scheduled_time
 from connserver.config import BackupConfig
@@ -34,7 +34,7 @@ def plan_uploads(
     if newest is None:
         return []
     fulls = _missing_fulls(local, remote, config, is_continuous=is_continuous)
-    replaced = [mark.name for mark in local.marks if mark.label == RESTORE]
+    replaced = [entry.name for entry in local.entries if records_descent(entry)]
     if is_continuous:
         full, *route = local.files_of(newest)
         available = {*fulls, *remote.names}
@@ -47,7 +47,8 @@ def plan_uploads(
     planned = {name for batch in batches for name in batch} - remote.names
     if not planned:
         return []
-    result = Catalog([*remote.entries, *(entry for entry in local.entries if entry.name in planned)])
+    added = [entry for entry in local.entries if entry.name in planned]
+    result = Catalog([*remote.entries, *added], order=local.order)
     planned.difference_update(expired(result, config, now))
     plan = []
     for batch in batches:

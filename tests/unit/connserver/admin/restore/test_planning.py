@@ -42,7 +42,8 @@ def test_the_closer_of_the_local_and_the_remote_moment_is_used(
             (tmp_path / place / Series("vale", "n1", ID).name(MIDNIGHT + 3_600 * hour)).touch()
     config = replace(config, backup=replace(config.backup, copy_to="remote"))
     monkeypatch.setattr(
-        source, "open_repository", lambda name, _: Repository(str(tmp_path / (name or "local")))
+        "connserver.admin.backup.sources.open_repository",
+        lambda name, *_: Repository(str(tmp_path / (name or "local"))),
     )
     monkeypatch.setattr(source, "assemble", lambda _, catalog, time, *rest: catalog.moment_at(time))
     assert [*map(place_of, ("01:30", "03:00", "05:00", "06:00"))] == ["remote", "local", "remote", "local"]
