@@ -3,4 +3,4 @@
 import runpy
 from pathlib import Path
 
-runpy.run_path(str(Path(__file__).resolve().parent / "generate/lock_postgresql.py"), run_name=__name__)
+runpy.run_path(str(Path(__file__).resolve().parent / "generate/lock_programs.py"), run_name=__name__)

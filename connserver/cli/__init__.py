@@ -62,6 +62,7 @@ SECTIONS: Final = {
         "secret": "connserver.cli.plugin_secrets",
         "service": "connserver.cli.host.service",
         "keygen": "connserver.cli.keygen",
+        "rclone": "connserver.cli.offsite",
     },
     "Inspect": {
         "status": "connserver.cli.status",

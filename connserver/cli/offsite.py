@@ -1,22 +1,40 @@
-"""Asks where the backups of a game are to be copied, before its first deployment."""
+"""Asks where the backups of a game are to be copied, before its first deployment, and runs rclone."""
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from typing import Final
 
 import click
 
+from connserver.admin.backup.rclone import find_rclone
+from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.deploy import offsite
 from connserver.admin.deploy.machines import Deployment
 from connserver.admin.output_files import save
 from connserver.cli.host.deletions import is_attended
-from connserver.cli.output import echo
+from connserver.cli.output import TerminalProgress, echo
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 
 NO_COPY: Final = "none"
+
+
+@click.command("rclone", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def rclone_command(arguments: tuple[str, ...]) -> int:
+    """Run the rclone that copies backups, and download it if necessary.
+
+    \b
+    Examples:
+      cs-cluster rclone config --config rclone.secret
+    """
+    return subprocess.run([_find_rclone(), *arguments], check=False).returncode
+
+
+def _find_rclone() -> str:
+    with TerminalProgress() as progress:
+        return find_rclone(show=progress.show, retry_s=0)
 
 
 def ask_for_destination(deployment: Deployment) -> bool:
@@ -35,28 +53,30 @@ def ask_for_destination(deployment: Deployment) -> bool:
 
 
 def _prompt(config: ClusterConfig) -> str:
-    """Return a destination that works, or "" if the operator wants none."""
+    """Return a destination, or "" if the operator wants none."""
     while True:
         answer: str = click.prompt(f"Copy backups to (or `{NO_COPY}`)", err=True).strip()
         if answer.lower() == NO_COPY:
             return ""
+        settings = None
         try:
             settings = offsite.backup_settings(config, answer)
             _offer_new_remote(config, answer.partition(":")[0])
             echo(f"Testing {answer}", err=True)
-            offsite.try_destination(settings, config.file.parent)
+            offsite.try_destination(RemoteCopy(settings, config.file.parent))
         except ClusterError as error:
             echo(str(error), err=True)
+            if settings and click.confirm("Use it anyway, because only the server reaches it?", err=True):
+                return answer
         else:
             return answer
 
 
 def _offer_new_remote(config: ClusterConfig, remote: str) -> None:
-    if shutil.which("rclone") is None:
-        raise ClusterError("rclone is not installed here; get it from https://rclone.org/, and answer again")
+    program = _find_rclone()
     file = offsite.rclone_file(config)
     if file.is_file() and f"[{remote}]".encode() in file.read_bytes():
         return
     question = f"{file.name} has no remote named {remote}. Create it now with `rclone config`?"
     if click.confirm(question, default=True, err=True):
-        subprocess.run(["rclone", "config", f"--config={file}"], cwd=config.file.parent, check=False)
+        subprocess.run([program, "config", f"--config={file}"], cwd=config.file.parent, check=False)

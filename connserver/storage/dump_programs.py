@@ -18,7 +18,8 @@ from typing import Final
 from connserver.errors import StorageError
 from connserver.storage.account import current_account
 from connserver.storage.connection import OLDEST_SERVER
-from connserver.storage.programs import MAJOR, fetched_folders, find_programs
+from connserver.storage.downloads import MAJOR
+from connserver.storage.programs import fetched_folders, find_programs
 from connserver.system import postgres
 
 READERS: Final = {(1, 14): OLDEST_SERVER, (1, 15): 16, (1, 16): 17}

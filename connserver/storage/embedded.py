@@ -29,9 +29,10 @@ from connserver import system
 from connserver.errors import StorageError
 from connserver.storage import loopback, network
 from connserver.storage.account import Account, death_signal_program, own_account
+from connserver.storage.downloads import MAJOR, POSTGRESQL
 from connserver.storage.lock import StateLock
 from connserver.storage.orphans import names_unknown_process, terminate_orphans
-from connserver.storage.programs import FETCHED_PREFIX, MAJOR, find_programs, initdb_for_nameless
+from connserver.storage.programs import find_programs, initdb_for_nameless
 from connserver.system import postgres
 from connserver.util.accounts import owner_of
 
@@ -282,7 +283,7 @@ class EmbeddedPostgres:
 
     def _remove_temporary(self) -> None:
         assert self._programs is not None
-        outdated = {*self.state.glob(f"{FETCHED_PREFIX}*")} - {*self._programs.parents}
+        outdated = {*self.state.glob(f"{POSTGRESQL.prefix}*")} - {*self._programs.parents}
         for path in (*self.state.glob(f"{TEMPORARY_PREFIX}*"), *outdated):
             shutil.rmtree(path, ignore_errors=True)
 

@@ -1,8 +1,8 @@
-"""Downloads PostgreSQL from conda-forge: `python -m connserver.storage.fetch [FOLDER]`.
+"""Downloads from conda-forge: `python -m connserver.storage.fetch [FOLDER [PACKAGE STALL_TIMEOUT_S]]`.
 
-The default folder is inside this Python environment, which suits building a container image.
+The default is PostgreSQL, inside this Python environment, which suits building a container image.
 
-`postgresql.lock` pins the packages and their hashes. On a platform that it does not cover, the newest
+A lock file pins the packages and their hashes. On a platform that it does not cover, the newest
 packages are used, verified against conda-forge's index. Package scripts are never run.
 
 This runs as a separate process because the conda client needs 150 MB of memory. It prints its progress and,
@@ -35,7 +35,8 @@ from rattler import (
 from rattler.install import InstallerReporter
 
 from connserver import system
-from connserver.storage.programs import FETCHED_PREFIX, LOCK, MAJOR, environment_folder, was_moved
+from connserver.storage.downloads import DOWNLOADS, POSTGRESQL, Download
+from connserver.storage.programs import was_moved
 from connserver.system import postgres
 
 CHANNEL: Final = "conda-forge"
@@ -46,8 +47,10 @@ UNUSED_PACKAGES: Final = ("ncurses", "readline")
 class Progress(InstallerReporter):
     """Prints the download progress. Packages in the user's cache are not counted."""
 
-    def __init__(self, total: int) -> None:
-        self._total = total // 1_000_000
+    def __init__(self, title: str) -> None:
+        self.total_mb = 0
+        self._title = title
+        self._is_linking = False
         self._bytes: list[int] = []
         self._printed_mb = 0
 
@@ -63,9 +66,24 @@ class Progress(InstallerReporter):
         if downloaded_mb > self._printed_mb:
             self._printed_mb = downloaded_mb
             print(
-                f"fetching PostgreSQL {MAJOR}: {downloaded_mb} of {self._total} MB (first start only)",
+                f"fetching {self._title}: {downloaded_mb} of {self.total_mb} MB (first start only)",
                 flush=True,
             )
+
+    def on_link_start(self, operation: int, package_name: str) -> int:
+        """Note that the network is no longer needed."""
+        self._is_linking = True
+        return operation
+
+    async def watch(self, task: asyncio.Task[None], timeout_s: float) -> None:
+        """Await the task, unless it receives nothing for `timeout_s`, as behind a firewall. 0 is no limit."""
+        received = -1
+        while timeout_s and not (task.done() or self._is_linking):
+            if received == sum(self._bytes):
+                raise TimeoutError(f"no answer within {timeout_s:g} s")
+            received = sum(self._bytes)
+            await asyncio.wait([task], timeout=timeout_s)
+        await task
 
 
 def locked_packages(lock: str, platform: str) -> list[RepoDataRecord]:
@@ -86,6 +104,7 @@ def locked_packages(lock: str, platform: str) -> list[RepoDataRecord]:
 
 
 async def newest_packages(
+    download: Download,
     gateway: Gateway,
     platform: Subdir | None = None,
     virtual_packages: Sequence[GenericVirtualPackage | VirtualPackage] | None = None,
@@ -93,7 +112,7 @@ async def newest_packages(
     """Resolve the newest packages in conda-forge's index, for this machine or another platform."""
     packages = await solve(
         [CHANNEL],
-        [f"postgresql {MAJOR}.*"],
+        [f"{download.name} {download.versions}"],
         gateway,
         platforms=[platform or Subdir.current(), Subdir("noarch")],
         virtual_packages=VirtualPackage.detect() if virtual_packages is None else virtual_packages,
@@ -101,14 +120,19 @@ async def newest_packages(
     return [package for package in packages if package.name.normalized not in UNUSED_PACKAGES]
 
 
-async def fetch(folder: Path, target: Path, lock: str) -> None:
+async def fetch(
+    download: Download, folder: Path, target: Path, lock: str, stall_timeout_s: float = 0
+) -> None:
     """Install the binaries into `folder`, which the caller then renames to `target`."""
     cache = folder.with_name(f"{folder.name}-cache")
     home = os.environ.get("LOCALAPPDATA") or os.environ.get("HOME", "")
-    try:
+    progress = Progress(download.title)  # type: ignore[abstract]
+
+    async def run() -> None:
         packages = locked_packages(lock, str(Subdir.current())) or await newest_packages(
-            Gateway(cache_dir=cache)
+            download, Gateway(cache_dir=cache)
         )
+        progress.total_mb = sum(package.size or 0 for package in packages) // 1_000_000
         await install(
             packages,
             folder,
@@ -116,26 +140,32 @@ async def fetch(folder: Path, target: Path, lock: str) -> None:
             cache_dir=None if os.access(home, os.W_OK) else cache,
             client=Client.default_client(),
             execute_link_scripts=False,
-            reporter=Progress(sum(package.size or 0 for package in packages)),  # type: ignore[abstract]
+            reporter=progress,
             alternative_target_prefix=target,
         )
+
+    try:
+        await progress.watch(asyncio.create_task(run()), stall_timeout_s)
     finally:
         shutil.rmtree(cache, ignore_errors=True)
 
 
-def main() -> None:
+def main(folder: str = "", package: str = POSTGRESQL.name, stall_timeout_s: str = "0") -> None:
     """Download the binaries, unless a concurrent process has already done so."""
-    target = Path(sys.argv[1]) if len(sys.argv) > 1 else environment_folder()
+    download = DOWNLOADS[package]
+    target = Path(folder) if folder else download.environment_folder()
     target.parent.mkdir(parents=True, exist_ok=True)
     system.lock_file(system.open_directory(target.parent))  # held until this process exits
     if was_moved(target):
         shutil.rmtree(target)
     if target.exists():
         return
-    unfinished = target.with_name(f"{FETCHED_PREFIX}unfinished")
+    unfinished = target.with_name(f"{download.prefix}unfinished")
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        asyncio.run(fetch(unfinished, target, LOCK.read_text("ascii")))
+        asyncio.run(
+            fetch(download, unfinished, target, download.lock.read_text("ascii"), float(stall_timeout_s))
+        )
         postgres.finish_download(unfinished)
         system.replace(unfinished, target)
     except Exception as error:  # rattler's exceptions have no common base class
@@ -145,4 +175,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver import system
-from connserver.storage.programs import MAJOR
+from connserver.storage.downloads import MAJOR
 from connserver.util.files import open_appending, open_file
 
 MARKER: Final = "history-discarded"

@@ -7,32 +7,22 @@ permissions of existing directories are never changed.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import shutil
 import subprocess
-import sys
 import sysconfig
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
 
-from connserver import system
 from connserver.errors import StorageError
-from connserver.storage.account import Account, death_signal_program
+from connserver.storage.account import Account
+from connserver.storage.downloads import MAJOR, POSTGRESQL, is_safe, is_writable
 from connserver.system import postgres
 from connserver.util.files import resolve
 
-MAJOR: Final = 18
-"""The major version of the embedded server and its data directories."""
-LOCK: Final = Path(__file__).with_name("postgresql.lock")
-"""The pinned packages to download."""
-FETCHED_PREFIX: Final = "programs-"
-"""Prefix of the directories of downloaded binaries. The suffix is a hash of the lock file."""
-
 _VERSION = re.compile(rb"postgres \(PostgreSQL\) %d\b" % MAJOR)
-_PREFIX = re.compile(rb"'--prefix=(/[^\0]*?/%b[0-9a-f]{8})'" % FETCHED_PREFIX.encode())
+_PREFIX = re.compile(rb"'--prefix=(/[^\0]*?/%b[0-9a-f]{8})'" % POSTGRESQL.prefix.encode())
 
 
 def find_programs(
@@ -42,16 +32,22 @@ def find_programs(
 
     `state` is the server's state directory. Raises StorageError if no usable binaries can be obtained.
     """
-    shared = environment_folder()
+    shared = POSTGRESQL.environment_folder()
     own = state / shared.name
     for folder in (*_installed_folders(), *fetched_folders(state)):
         if _can_run(account, folder):
             return folder
     environment = Path(sysconfig.get_path("data"))
-    is_usable = account.can_enter(environment) and _is_writable(environment)
+    is_usable = account.can_enter(environment) and is_writable(environment)
     target = shared if is_usable else resolve(own)
-    _fetch(target, on_progress)
-    if not _is_safe(target):
+    if problem := POSTGRESQL.fetch(target, on_progress):
+        raise StorageError(
+            f"this machine has no PostgreSQL {MAJOR}, and it cannot be fetched from conda-forge: "
+            f"{problem}. Install it yourself (its package is postgresql-{MAJOR} on Debian and Ubuntu, "
+            f"postgresql@{MAJOR} in Homebrew; postgresql.org has an installer for Windows), or set "
+            "[storage] dsn to your own PostgreSQL"
+        )
+    if not is_safe(target):
         raise StorageError(f"{target} belongs to another user; delete it")
     try:
         postgres.program(target / postgres.CONDA_PROGRAMS, "postgres")
@@ -67,16 +63,10 @@ def find_programs(
 
 def fetched_folders(state: Path) -> list[Path]:
     """Return the directories that may contain binaries of an earlier download."""
-    shared = environment_folder()
+    shared = POSTGRESQL.environment_folder()
     own = state / shared.name
-    places = (shared, own) if _is_safe(own) else (shared,)
+    places = (shared, own) if is_safe(own) else (shared,)
     return [place / postgres.CONDA_PROGRAMS for place in places if not was_moved(place)]
-
-
-def environment_folder() -> Path:
-    """Return the download location inside this Python environment."""
-    name = FETCHED_PREFIX + hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
-    return Path(sysconfig.get_path("data")) / "lib" / "connserver" / name
 
 
 def was_moved(fetched: Path) -> bool:
@@ -103,25 +93,6 @@ def _installed_folders() -> Iterator[Path]:
     yield from postgres.installed_folders(str(MAJOR))
 
 
-def _is_writable(folder: Path) -> bool:
-    """On Windows, `os.access` reports every directory as writable."""
-    probe = folder / f".probe-{os.urandom(8).hex()}"
-    try:
-        probe.mkdir()
-        probe.rmdir()
-    except OSError:
-        return False
-    return True
-
-
-def _is_safe(folder: Path) -> bool:
-    """Whether the directory belongs to root or to this account.
-
-    Root can operate on other accounts' clusters, but must not run their binaries.
-    """
-    return folder.exists() and folder.stat().st_uid in (0, system.user_id())
-
-
 def _can_run(account: Account, folder: Path) -> bool:
     """Whether the folder has PostgreSQL of the right version, and the account can run it."""
     try:
@@ -131,34 +102,6 @@ def _can_run(account: Account, folder: Path) -> bool:
     except (OSError, subprocess.SubprocessError):
         return False
     return result.returncode == 0 and _VERSION.match(result.stdout) is not None
-
-
-def _fetch(target: Path, on_progress: Callable[[str], None]) -> None:
-    """Download the binaries into `target`, or wait for another process that is doing so."""
-    on_progress(f"fetching PostgreSQL {MAJOR} (first start only)")
-    command = [sys.executable, "-P", "-m", "connserver.storage.fetch", str(target)]
-    setpriv = death_signal_program()
-    if setpriv is not None:
-        command = [setpriv, "--pdeathsig=KILL", "--", *command]
-    line = ""
-    with system.start_process(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        encoding="utf-8",
-        errors="replace",
-    ) as process:
-        assert process.stdout is not None
-        for line in map(str.strip, process.stdout):
-            on_progress(line)
-    if process.returncode:
-        raise StorageError(
-            f"this machine has no PostgreSQL {MAJOR}, and it cannot be fetched from conda-forge: {line}. "
-            f"Install it yourself (its package is postgresql-{MAJOR} on Debian and Ubuntu, "
-            f"postgresql@{MAJOR} in Homebrew; postgresql.org has an installer for Windows), or set "
-            "[storage] dsn to your own PostgreSQL"
-        )
 
 
 def initdb_for_nameless(programs: Path, target: Path) -> Path:

@@ -14,7 +14,8 @@ RUN python3 -m venv /opt/connserver \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-world.lock -d /packages \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-providers.lock -d /packages \
   && /opt/connserver/bin/pip install -q --no-index --find-links=/packages '.[world,providers]' \
-  && /opt/connserver/bin/python -m connserver.storage.fetch
+  && /opt/connserver/bin/python -m connserver.storage.fetch \
+  && /opt/connserver/bin/cs-cluster rclone version
 
 FROM base
 COPY --from=build /opt/connserver /opt/connserver

@@ -182,6 +182,7 @@ def check(container: Container, health: Sequence[str], state: Path) -> None:
     print("a client was served:", reply)
     container.wait_for(*health)
     print("the health check succeeds")
+    print(container.wait_for("cs-cluster", "rclone", "version").splitlines()[0], "runs without a network")
     assert container.call("sh", "-c", "sleep 0.1 & exit").returncode == 0
     container.wait_for("sh", "-c", "! grep -qs '^sleep$' /proc/[0-9]*/comm")
     print("an orphan was reaped; zombies:", container.zombies())

@@ -17,10 +17,12 @@ from typing import Any
 
 import pytest
 
+from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.storage.account import current_account
-from connserver.storage.programs import environment_folder, find_programs
+from connserver.storage.downloads import POSTGRESQL
+from connserver.storage.programs import find_programs
 from tests.deploy.dockerfile import ROOT
 
 ACCOUNT = pwd.getpwnam("nobody")
@@ -52,7 +54,7 @@ def install(folder: Path) -> Path:
         (folder / "lib" / name / "site-packages/source.pth").write_text(
             f"{ROOT}\n{sysconfig.get_path('purelib')}\n"
         )
-        (folder / "lib/connserver").symlink_to(environment_folder().parent)
+        (folder / "lib/connserver").symlink_to(POSTGRESQL.environment_folder().parent)
         probe = [*AS_ACCOUNT, "env", str(python), "-c", "import connserver, zmq"]
         if not subprocess.run(probe, capture_output=True, check=False).returncode:
             return python
@@ -62,6 +64,7 @@ def install(folder: Path) -> Path:
 def complete_environment(python: Path, plan: Plan) -> None:
     """Make an installation look as if `deploy` had built it."""
     find_programs(current_account(), python.parent)  # the server has no network to download PostgreSQL
+    find_rclone()
     python.with_name("cs-cluster").write_text(
         '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
     )

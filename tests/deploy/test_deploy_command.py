@@ -235,6 +235,15 @@ def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
     machine.write("cluster.toml", f'{working}copy_to = "offsite:"\nrclone_config_file = "keys/rclone.secret"')
     assert "was not copied to offsite:" in machine.deploy(status=1)
 
+    machine.run("install -d -o connserver /var/lib/bucket")
+    machine.write("cluster.toml", f'{working}copy_to = "/var/lib/bucket"\ncopy_mode = "scheduled"')
+    assert "gets only full backups" in machine.deploy()
+    # The job has nothing to upload today, and root could still write there.
+    machine.run("chown root /var/lib/bucket")
+    machine.edit("three")
+    assert "The server cannot copy backups to /var/lib/bucket" in machine.deploy(status=1)
+    assert machine.get("/", "https://127.0.0.1") == "three"
+
     machine.write("cluster.toml", working)
     newest = machine.run("ls -t /var/lib/connserver/vale/backups.d/*.backup").splitlines()[0]
     machine.run(f"cp {newest} {machine.folder}/copy.backup")
@@ -339,6 +348,7 @@ class Game:
         )
         fails = UNCHANGED in expected or UNDONE in expected
         print(output := server.deploy(status=int(fails)))
+        assert "upgrade --finish" not in output
         for text in expected:
             _, found, output = output.partition(text)
             assert found, text

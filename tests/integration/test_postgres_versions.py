@@ -21,9 +21,9 @@ from connserver.config import ClusterConfig, StorageConfig
 from connserver.errors import StorageError
 from connserver.storage import dump_programs
 from connserver.storage.connection import Bounds, connect, major_version
+from connserver.storage.downloads import MAJOR
 from connserver.storage.dump_programs import programs_for_file, programs_for_server
 from connserver.storage.ownership import ArchiveAccess, drop_tables
-from connserver.storage.programs import MAJOR
 from connserver.storage.schema import ensure_schema
 from partition.archive.sql import FENCE
 from tests.support.cluster import wait_for

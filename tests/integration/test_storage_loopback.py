@@ -24,11 +24,11 @@ from connserver.config import ClusterConfig, ReplicationConfig, StorageConfig
 from connserver.errors import StorageError
 from connserver.storage import loopback
 from connserver.storage.connection import Bounds, connect, connection_options
+from connserver.storage.downloads import MAJOR
 from connserver.storage.dump_programs import programs_for_server
 from connserver.storage.embedded import USER, EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
 from connserver.storage.ownership import drop_tables
-from connserver.storage.programs import MAJOR
 from connserver.storage.schema import ensure_schema
 
 pytestmark = pytest.mark.integration

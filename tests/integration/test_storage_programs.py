@@ -11,19 +11,22 @@ import subprocess
 import sysconfig
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
 import psycopg
 import pytest
 
+from connserver.admin.backup.rclone import find_rclone, is_outdated
 from connserver.errors import StorageError
 from connserver.storage import programs
 from connserver.storage.account import current_account, own_account
+from connserver.storage.downloads import POSTGRESQL, RCLONE
 from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.fetch import fetch
 from connserver.storage.lock import StateLock
-from connserver.storage.programs import LOCK, find_programs
+from connserver.storage.programs import find_programs
 
 pytestmark = pytest.mark.integration
 
@@ -147,15 +150,34 @@ def test_without_a_network_the_error_explains_the_remedy(
     assert not list(machine.environment.glob("lib/connserver/*"))
 
 
+def test_concurrent_downloads_of_rclone_follow_an_interrupted_one(machine, monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    target = RCLONE.environment_folder()
+    (target.with_name("rclone-unfinished") / "bin/rclone").mkdir(parents=True)
+    with ThreadPoolExecutor() as pool:
+        (program,) = set(pool.map(find_rclone, [None, None]))
+    assert own_account().run([program, "version"]).returncode == 0
+    assert not is_outdated(program)
+    assert [*target.parent.iterdir()] == [target]
+
+
+def test_a_download_that_gets_no_answer_ends(machine, monkeypatch):
+    monkeypatch.setenv("HOME", str(machine.home))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        monkeypatch.setenv("HTTPS_PROXY", f"http://127.0.0.1:{silent.getsockname()[1]}")
+        assert RCLONE.fetch(machine.state / "rclone", machine.said.append, 0.5) == "no answer within 0.5 s"
+    assert not [*machine.state.iterdir()]
+
+
 def test_a_package_with_the_wrong_hash_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    lock = "".join(f"{line[:-64]}{'0' * 64}\n" for line in LOCK.read_text().splitlines())
+    lock = "".join(f"{line[:-64]}{'0' * 64}\n" for line in POSTGRESQL.lock.read_text().splitlines())
     with pytest.raises(Exception, match="hash mismatch"):
-        asyncio.run(fetch(tmp_path / "a", tmp_path / "b", lock))
+        asyncio.run(fetch(POSTGRESQL, tmp_path / "a", tmp_path / "b", lock))
 
 
 def test_an_architecture_missing_from_the_lock_gets_the_newest_packages(tmp_path: Path) -> None:
-    asyncio.run(fetch(tmp_path / "a", tmp_path / "a", lock=""))
+    asyncio.run(fetch(POSTGRESQL, tmp_path / "a", tmp_path / "a", lock=""))
     version = subprocess.run(
         [tmp_path / "a/bin/postgres", "-V"], capture_output=True, text=True, check=True
     ).stdout

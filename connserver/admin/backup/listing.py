@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from connserver.admin.backup.branches import Branch, find_branches
@@ -64,15 +65,17 @@ def list_local_backups(admin: Admin) -> RestorePoints:
     return _list(Sources([OWN_BACKUPS], admin.config, ignore))
 
 
-def list_backups(source: str, config: ClusterConfig | None, cluster_id: str = "") -> RestorePoints:
+def list_backups(
+    source: str, config: ClusterConfig | None, cluster_id: str = "", show: Callable[[str], None] = ignore
+) -> RestorePoints:
     """List what a restore finds in a source, or without one. `cluster_id` limits that to one line."""
     from connserver.admin.backup.sources import Sources, own_sources
     from connserver.admin.host.checks.stored_state import stored_cluster_id
 
     if source or config is None:
-        return _list(Sources([source], config, ignore), cluster_id)
+        return _list(Sources([source], config, show), cluster_id)
     with acting_as(Locations(config).owner):  # that account can edit rclone's configuration
-        return _list(Sources(own_sources(config), config, ignore), cluster_id, stored_cluster_id(config))
+        return _list(Sources(own_sources(config), config, show), cluster_id, stored_cluster_id(config))
 
 
 def _list(listed: Sources, cluster_id: str = "", present_id: str = "") -> RestorePoints:

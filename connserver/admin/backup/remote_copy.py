@@ -12,6 +12,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from connserver.admin.backup.names import FOLDER_SUFFIX
+from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_errors import (
     WRONG_PASSWORD,
     is_undecryptable,
@@ -32,7 +33,6 @@ NO_LOOKUPS: Final = ("--s3-no-head-object", "--multi-thread-streams=0")
 depend on such lookups."""
 TIMEOUTS: Final = ("--retries=1", "--low-level-retries=3", "--contimeout=20s", "--timeout=2m")
 """With rclone's defaults, a silent destination goes unreported for an hour. The job has its own retries."""
-NOT_INSTALLED: Final = "rclone is not installed; install your system's package `rclone`"
 DIRECTORY_NOT_FOUND: Final = 3
 """An exit status of rclone."""
 PROGRESS_INTERVAL_S: Final = 0.5
@@ -48,7 +48,10 @@ class RemoteCopy:
     Paths in rclone's configuration, such as `key_file`, are relative to `game_directory`.
     """
 
-    def __init__(self, config: BackupConfig, game_directory: Path) -> None:
+    def __init__(
+        self, config: BackupConfig, game_directory: Path, find_program: Callable[[], str] = find_rclone
+    ) -> None:
+        self._find_program = find_program
         self.location = config.copy_to
         self.working_directory = game_directory if os.access(game_directory, os.X_OK) else None
         self._config_file = config.rclone_config_file
@@ -168,12 +171,12 @@ class RemoteCopy:
 
     def command(self, verb: str, *options: str) -> list[str]:
         """Return the arguments that start rclone with this remote's configuration."""
-        command = ["rclone", verb, *OPTIONS, *NO_LOOKUPS, *TIMEOUTS, *options]
+        command = [self._find_program(), verb, *OPTIONS, *NO_LOOKUPS, *TIMEOUTS, *options]
         file = self._config_file
         if file is None:
             return command
         if not file.is_file():  # rclone would go on without it
-            raise ClusterError(f"{file} does not exist; create it with `rclone config --config {file.name}`")
+            raise ClusterError(f"{file} does not exist; run `cs-cluster rclone config --config {file.name}`")
         return [*command, f"--config={file}"]
 
     def _run(
@@ -198,8 +201,8 @@ class RemoteCopy:
                 check=False,
                 timeout=timeout_s,
             )
-        except FileNotFoundError:
-            raise ClusterError(NOT_INSTALLED) from None
+        except OSError as error:
+            raise ClusterError(f"{command[0]} cannot be run: {error.strerror}; repair or delete it") from None
 
 
 def _output(result: subprocess.CompletedProcess[str], *, is_upload: bool = False) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.names import FOLDER_SUFFIX, parse_name
+from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import suggest_folders
 from connserver.config import BackupConfig, ClusterConfig, Locations
@@ -81,7 +82,9 @@ def is_repository(source: str) -> bool:
     return os.path.isdir(source) or _is_remote(source)  # noqa: PTH112 - False without permission
 
 
-def open_repository(source: str, config: ClusterConfig | None) -> Repository:
+def open_repository(
+    source: str, config: ClusterConfig | None, show: Callable[[str], None] = lambda text: None
+) -> Repository:
     """Open a directory or a remote, or this machine's own backups if `source` is empty."""
     if not source and config is not None:
         return Repository(str(Locations(config).backup_dir))
@@ -95,9 +98,8 @@ def open_repository(source: str, config: ClusterConfig | None) -> Repository:
     file = config.backup.rclone_config_file if config else None
     if file is None and (game_directory / RCLONE_FILE).is_file():
         file = game_directory / RCLONE_FILE
-    return Repository(
-        source, RemoteCopy(BackupConfig(copy_to=source, rclone_config_file=file), game_directory)
-    )
+    settings = BackupConfig(copy_to=source, rclone_config_file=file)
+    return Repository(source, RemoteCopy(settings, game_directory, lambda: find_rclone(config, show)))
 
 
 def _is_remote(source: str) -> bool:

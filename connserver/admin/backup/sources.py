@@ -23,7 +23,7 @@ class Sources:
         self.problems: list[str] = []
         for source in sources:
             try:
-                repository = open_repository(source, config)
+                repository = open_repository(source, config, show)
                 show(f"listing {repository.location}")
                 self.listings[repository] = repository.catalog(config.cluster.name if config else "")
             except ConnServerError as error:

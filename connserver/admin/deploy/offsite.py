@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import tempfile
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -46,14 +47,14 @@ def backup_settings(config: ClusterConfig, destination: str) -> BackupConfig:
     return replace(config.backup, copy_to=destination, rclone_config_file=rclone_file(config))
 
 
-def try_destination(settings: BackupConfig, game_directory: Path) -> None:
+def try_destination(remote: RemoteCopy) -> None:
     """Upload, verify and delete a small file, as the backup job will. Raises ClusterError."""
     name = f"connserver-test-{secrets.token_hex(8)}"
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, name).write_bytes(b"Written by `cs-cluster deploy` to test this destination.\n")
-        remote = RemoteCopy(settings, game_directory)
         remote.upload([name], Path(folder))
         remote.verify(name, Path(folder))
+    with suppress(ClusterError):  # a bucket may forbid deletion
         remote.remove([name])
 
 

@@ -113,7 +113,7 @@ class Plan:
         downloads = self.backup is not None and self.backup.file is None
         packages: list[str] = [*PACKAGES]
         if self.config.backup.copy_to or downloads:
-            packages.append("rclone")
+            packages.append("rclone")  # for a server that cannot download the pinned one
         if self.files.compiled:
             packages.append("g++")
         return packages

@@ -189,7 +189,7 @@ def _check_repository(
 
     cluster = config.cluster.name if config else ""
     with system.termination_as_interrupt(), TerminalProgress(quiet=as_json) as progress:
-        repository = open_repository(source, config)
+        repository = open_repository(source, config, progress.show)
         progress.show(f"listing {repository.location}")
         catalog = repository.catalog(cluster)
         check = verify_repository(repository, catalog, progress, cluster_id)

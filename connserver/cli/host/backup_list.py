@@ -40,7 +40,7 @@ def print_backups(
     else:
         with TerminalProgress(quiet=as_json) as progress:
             progress.show("listing the backups")
-            points = list_backups(source, config_for(context, source), cluster_id)
+            points = list_backups(source, config_for(context, source), cluster_id, progress.show)
         restore = ["--from", source] if source else []
     if as_json:
         print_json(points)

@@ -21,9 +21,8 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import IO, Final
 
-from connserver.admin.backup.remote_copy import NOT_INSTALLED, RemoteCopy
+from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import rclone_error
-from connserver.errors import ClusterError
 from connserver.storage.account import death_signal_program
 
 HOST: Final = "127.0.0.1"
@@ -76,19 +75,16 @@ class RcloneServer:
         command = self._remote.command("rcd", f"--rc-addr={HOST}:0", "--timeout=20s", *ONE_REQUEST)
         if setpriv := death_signal_program():
             command = [setpriv, "--pdeathsig=KILL", "--", *command]
-        try:
-            self._process = subprocess.Popen(
-                command,
-                env={**_without_log_options(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
-                cwd=self._remote.working_directory,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-                encoding="utf-8",
-                errors="replace",
-            )
-        except FileNotFoundError:
-            raise ClusterError(NOT_INSTALLED) from None
+        self._process = subprocess.Popen(
+            command,
+            env={**_without_log_options(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
+            cwd=self._remote.working_directory,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            encoding="utf-8",
+            errors="replace",
+        )
         log = self._process.stderr
         assert log is not None
         line = ""

@@ -17,6 +17,12 @@ from connserver.errors import ClusterError
 from connserver.plugin.requirements import INSTALL_THEM
 
 ALLOW_DELETION: Final = "To accept that, deploy with --allow-deletion"
+UPGRADE_ADVICE: Final = (
+    "no longer need to roll back, run",
+    "--finish` enables its new features",
+    "You can still roll back. To enable",
+    "Next: run `cs-cluster upgrade`",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +40,8 @@ class Commands:
 
     def run(self, *words: str | Path, timeout_s: float = 0, omit: Sequence[str] = ()) -> None:
         """Run a command, and show its output, indented, except for lines that contain a text of `omit`."""
-        # These two warnings are about plugins and libraries that the deployment changes next.
-        omit = [*omit, PLUGINS_STAY, f"; {INSTALL_THEM}"]
+        # This advice is about plugins, libraries and an upgrade that the deployment takes care of.
+        omit = [*omit, PLUGINS_STAY, f"; {INSTALL_THEM}", *UPGRADE_ADVICE]
         with self._start(words, stderr=subprocess.STDOUT, timeout_s=timeout_s) as process:
             assert process.stdout is not None
             for line in process.stdout:

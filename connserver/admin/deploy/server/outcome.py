@@ -14,6 +14,7 @@ from connserver.admin.client import Admin
 from connserver.admin.copies import copy_notice
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.deploy.server.remote_check import remote_problem
 from connserver.admin.host.database import existing_database, require_current
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.service import unit_name
@@ -89,7 +90,7 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
         if config.obtains_certificate:
             problems.append(_await_job(admin, CERTIFICATES, problems_before.get(CERTIFICATES, "")))
         if config.backup.every_hours:
-            problems.append(_await_backup(admin, problems_before.get(BACKUP, "")))
+            problems.append(_await_backup(admin, problems_before.get(BACKUP, "")) or remote_problem(config))
     if is_first:  # the secrets of providers can be checked only now that the cluster runs
         faults = json.loads(commands.output("check", "--production", "--json", check=False))["faults"]
         problems += [f"{fault['message']} (on the server)" for fault in faults]

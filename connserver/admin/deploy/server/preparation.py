@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ import psutil
 
 from connserver import system
 from connserver.admin.backup.attachments import former_libraries
+from connserver.admin.backup.rclone import INSTALL_RCLONE, find_rclone, is_outdated
 from connserver.admin.deploy.layout import BACKUP, ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
@@ -52,6 +54,7 @@ def prepare(game: GameDirectory) -> Facts | None:
         _complete_environment(game, commands)
     if game.manifest.is_joining:
         return None  # it lacks its secrets or its address, and is checked once it has them
+    _download_rclone(game)
     _compile_plugins(game.staged / SETTINGS, commands)
     print("Checking the game for production")
     with game.with_own_files():
@@ -62,6 +65,16 @@ def prepare(game: GameDirectory) -> Facts | None:
     if deletions and not game.manifest.allow_deletion:
         raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")
     return begin_update(game, unit) if unit else None
+
+
+def _download_rclone(game: GameDirectory) -> None:
+    """Put it into the environment, so that the service need not wait for it."""
+    if not load_for_other_host(game.staged / SETTINGS).backup.copy_to:
+        return
+    print("Downloading rclone, unless the server has a current one")
+    with suppress(ClusterError):  # the test of the remote reports that, after the update
+        if is_outdated(program := find_rclone(retry_s=0)):
+            print(f"  That failed, so the old {program} is used. If the remote refuses it, {INSTALL_RCLONE}")
 
 
 def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> None:

@@ -7,7 +7,6 @@ provider. If it cannot reach them, that is only a note, because it may be runnin
 from __future__ import annotations
 
 import os
-import shutil
 import tomllib
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -120,10 +119,8 @@ def copy_problem(config: ClusterConfig) -> Finding:
     if is_copy(config):
         return Finding()
     file = config.backup.rclone_config_file
-    if config.backup.copy_to and shutil.which("rclone") is None:
-        return Finding(note="`copy_to` under [backup] needs rclone; install your system's package `rclone`")
     if config.backup.copy_to and file is not None and not os.path.lexists(file):
-        return Finding(note=f"{file} does not exist; create it with `rclone config --config {file.name}`")
+        return Finding(note=f"{file} does not exist; run `cs-cluster rclone config --config {file.name}`")
     return Finding()
 
 

@@ -31,7 +31,9 @@ def ask(file: Path, answers: str = "", service: str = "") -> str:
 @pytest.mark.skipif(not shutil.which("rclone"), reason="needs rclone")
 def test_the_question_is_repeated_until_a_destination_works(file):
     file.with_name("rclone.secret").write_text("[offsite]\ntype = local\n")
-    output = ask(file, "s3://bucket\n/mnt\ntypo:bucket\nn\noffsite:cluster.toml/below\noffsite:bucket\n")
+    output = ask(
+        file, "s3://bucket\n/mnt\ntypo:bucket\nn\nn\noffsite:cluster.toml/below\nn\noffsite:bucket\n"
+    )
     assert "is not a remote" in output
     assert "has no remote named typo" in output
     backup = load_for_other_host(file).backup
@@ -39,6 +41,12 @@ def test_the_question_is_repeated_until_a_destination_works(file):
     assert backup.rclone_config_file == file.with_name("rclone.secret")
     assert file.read_text().startswith("# my game\n")
     assert not [*file.with_name("bucket").iterdir()]
+
+
+@pytest.mark.skipif(not shutil.which("rclone"), reason="needs rclone")
+def test_a_remote_that_only_the_server_reaches_can_be_chosen(file):
+    file.with_name("rclone.secret").write_text("[offsite]\ntype = local\n")
+    assert 'copy_to = "offsite:cluster.toml/below"' in ask(file, "offsite:cluster.toml/below\ny\n")
 
 
 def test_a_refusal_is_remembered(file):

@@ -1,6 +1,6 @@
-"""Write connserver/storage/postgresql.lock, which pins the packages of the embedded PostgreSQL.
+"""Write the lock files in connserver/storage, which pin the packages of PostgreSQL and rclone.
 
-    .venv/bin/python scripts/generate/lock_postgresql.py
+    .venv/bin/python scripts/generate/lock_programs.py [PACKAGE...]
 
 It pins the newest conda-forge packages. A platform that has none in the index is left out, and resolves its
 packages at install time. Run the tests before you commit the new file.
@@ -14,8 +14,8 @@ import sys
 from rattler import BuildString, Gateway, GenericVirtualPackage, PackageName, Subdir, Version
 from rattler.exceptions import SolverError
 
+from connserver.storage.downloads import DOWNLOADS, Download
 from connserver.storage.fetch import newest_packages
-from connserver.storage.programs import LOCK
 
 PLATFORMS = {
     "linux-64": {"__unix": "0", "__glibc": "2.28"},
@@ -27,9 +27,10 @@ PLATFORMS = {
 """The oldest systems on which the packages must run."""
 
 
-async def lines(platform: str) -> list[str]:
+async def lines(download: Download, platform: str) -> list[str]:
     """The lines of a platform: its name, then file, size and SHA-256 of a package."""
     packages = await newest_packages(
+        download,
         Gateway(),
         Subdir(platform),
         [
@@ -46,15 +47,16 @@ async def lines(platform: str) -> list[str]:
     return sorted(found)
 
 
-async def main() -> None:
+async def write_lock(download: Download) -> None:
     """Write the file."""
     text = ""
     for platform in PLATFORMS:
         try:
-            text += "".join(await lines(platform))
+            text += "".join(await lines(download, platform))
         except SolverError as error:
             print(f"{platform} is left out: {error}", file=sys.stderr)
-    LOCK.write_text(text, "ascii", newline="\n")
+    download.lock.write_text(text, "ascii", newline="\n")
 
 
-asyncio.run(main())
+for name in sys.argv[1:] or DOWNLOADS:
+    asyncio.run(write_lock(DOWNLOADS[name]))
