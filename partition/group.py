@@ -231,7 +231,7 @@ class Group:
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
-            self.replayer, rooms.watches, rooms.endings, sessions.player_limit,
+            self.replayer, rooms.watches, rooms.endings, sessions.player_limit, self.core.hold,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             sessions.eras.load_id_floor(era)
@@ -340,6 +340,7 @@ class Group:
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.states.load()
+        self.core.hold.load()
         self.room_services.watches.load()
         self.rejections.plugins_changed(plugins)
         self.transients.convert()

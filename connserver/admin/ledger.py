@@ -21,6 +21,10 @@ from connserver.protocol.ids import format_oid, named_id, parse_oid
 POLL_INTERVAL_S: Final = 0.1
 ASSIGN_TIMEOUT_S: Final = 15.0
 STALLED_REPLAY_S: Final = 120.0
+HOW_TO_OPEN: Final = (
+    "Open it as usual. If the restored game's own gate is missing or open, the server admits only the role "
+    "staff until you run `cs-cluster user limit off`."
+)
 
 
 class LedgerEntries(AdminRecord):
@@ -37,6 +41,7 @@ class ReplayCounts(AdminRecord):
     waiting: int = 0
     delivered: int = 0
     uncompared: int = 0
+    is_closed: bool = False
 
 
 @operation("ledger.list", MODERATOR, Effect.READS)
@@ -82,7 +87,7 @@ def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
 
 
 def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> ReplayCounts:
-    """Wait until a restored game admits players, and return what has become of the ledger's entries."""
+    """Wait until a restored game has ended its replay, and return what has become of the ledger's entries."""
     with Admin(config, Locations(config), lazy=True) as admin:
         done = 0
         deadline = admin.clock.monotonic() + STALLED_REPLAY_S
@@ -96,6 +101,7 @@ def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> ReplayCo
                         waiting=sum(status.waiting for status in statuses),
                         delivered=statuses[0].delivered,
                         uncompared=statuses[0].uncompared,
+                        is_closed=any(status.is_closed for status in statuses),
                     )
                 if statuses[0].done > done:
                     done = statuses[0].done
@@ -119,3 +125,5 @@ def describe_counts(counts: ReplayCounts) -> Iterator[str]:
         yield f"{decisions:,} of the ledger's entries are not applied; see `cs-cluster parked list`."
     remedy = "; see `cs-cluster parked list`" if counts.waiting else ""
     yield f"Payments: {counts.delivered:,} delivered again, {counts.waiting:,} waiting{remedy}."
+    if counts.is_closed:
+        yield f"The game is closed for maintenance. {HOW_TO_OPEN}"

@@ -11,6 +11,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher, GroupOutcomes
 from partition.features.host import Host
 from partition.features.ledger.blanking import Blanking
+from partition.features.ledger.closures import Hold
 from partition.features.ledger.ledger import Ledger
 from partition.features.ledger.recording import Recording
 from partition.features.ledger.reviewing import Reviewing
@@ -112,6 +113,7 @@ class Core:
             router=self.router,
             sessions=self.sessions,
         )
+        self.hold = Hold(self)
         self.avatar_deletions = AvatarDeletions(objects, self.outcomes, self.calls, self.router)
         self.user_hooks = UserHooks(self.outcomes, self.calls, self.router)
 

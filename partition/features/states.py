@@ -13,8 +13,8 @@ or by one that its plugins cannot read.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any, ClassVar, Final
 
@@ -158,6 +158,27 @@ class States:
             return _new_copy(state, replica)
         problem = f"the state {state.name} has not arrived from group {self._router.groups.of(state.oid)} yet"
         raise DataMissing(state.oid, is_overdue=is_overdue, problem=problem)
+
+    @contextmanager
+    def noting_reads(self) -> Iterator[dict[str, dict[str, Any]]]:
+        """Collect the fields that handlers read meanwhile, with their plain values, by kind of state."""
+        reads: dict[str, dict[str, Any]] = {}
+        kinds: dict[Any, Kind] = {state.read_only_class: state.kind for state in self._copies}
+
+        def read_attribute(copy: Object, name: str) -> object:
+            kind = kinds[type(copy)]
+            if name in kind.fields:
+                reads.setdefault(kind.name, {})[name] = copy.__dict__[name]
+            return object.__getattribute__(copy, name)
+
+        # A proxy would miss what a state's own methods read, and a permanent hook would slow all handlers.
+        for cls in kinds:
+            cls.__getattribute__ = read_attribute
+        try:
+            yield reads
+        finally:
+            for cls in kinds:
+                del cls.__getattribute__
 
     def shared(self, state: StateKind) -> dict[str, Any] | None:
         """Return the shared fields, or None if there is no copy."""

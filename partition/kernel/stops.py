@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias
 
 from connserver.protocol.ids import object_id
-from connserver.protocol.records import Record, replace
+from connserver.protocol.records import Record, field, replace
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.objects.schema.kinds import TIME
@@ -37,12 +37,21 @@ Stop: TypeAlias = tuple[float, float]
 """Its start and its end."""
 
 
+class Closure(Record):
+    """Why a gate is closed: its `notice`, and the values of the `fields` that it reads, by kind of state."""
+
+    notice: str = "the game is closed for maintenance"
+    fields: dict[str, dict[str, Any]] = field(default_factory=dict)
+
+
 class Maintenance(Record):
     """A stop that has not ended. `until` is infinite until the gate opens, and then `return_s` later."""
 
     since: float
     return_s: float
     until: float = inf
+    closure: Closure | None = field(default_factory=Closure)
+    """None unless the game's own gate is closed. The default is for release 0.8.0, which records no cause."""
 
 
 class StoredStops(StoredRecord):
@@ -83,7 +92,9 @@ class Stops:
         self._stops = tuple(stops)
         if stored.maintenance is not None:
             # It includes this stop. If the gate is open, the wait for the players starts over.
-            self.maintenance = Maintenance(min(stored.maintenance.since, now), stored.maintenance.return_s)
+            self.maintenance = replace(
+                stored.maintenance, since=min(stored.maintenance.since, now), until=inf
+            )
         elif now - stored.at > MIN_STOP_S:
             self._add_stop(stored.at)
         self._recorded_at = stored.at if stored.at <= now else 0.0
@@ -102,8 +113,13 @@ class Stops:
 
     def close(self, return_s: float) -> None:
         """Begin or continue maintenance. A client that is turned away now tries again within `return_s`."""
-        former = self.maintenance or Maintenance(self._turn.now, return_s)
-        self._change(Maintenance(former.since, max(former.return_s, return_s)))
+        former = self.maintenance or Maintenance(self._turn.now, return_s, closure=None)
+        self._change(replace(former, return_s=max(former.return_s, return_s), until=inf))
+
+    def record_closure(self, closure: Closure | None) -> None:
+        """Store why the gate is closed, or that it is open, for a restore to read."""
+        if self.maintenance is not None:
+            self._change(replace(self.maintenance, closure=closure))
 
     def await_players(self) -> None:
         """Note that the gate is open."""

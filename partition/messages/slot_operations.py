@@ -22,13 +22,14 @@ class SlotGrant(Operation, tag="slots.grant"):
     """Announces the limit, and answers the report of the time `report`, if any.
 
     `slots` replaces the slots of that report. `places` has the samples' places in the whole line, as far as
-    they are known.
+    they are known. `opens` ends the hold of a restore, because an operator has switched the limit off.
     """
 
     limit: int
     report: float | None = None
     slots: int = 0
     places: tuple[int, ...] = ()
+    opens: bool = False
 
 
 class PassSlot(Operation, tag="slots.pass"):

@@ -1,4 +1,4 @@
-"""Tells the operator which entries of the ledger a restore applies again."""
+"""Tells the operator which entries of the ledger a restore applies again, and whether the game opens."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from connserver.admin.ledger import HOW_TO_OPEN
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.ledger import LedgerRow
 from connserver.errors import ClusterError
@@ -25,11 +26,24 @@ class ReplayPlan(AdminRecord):
     entries: list[LedgerRow] = field(default_factory=list)
     left_out: list[LedgerRow] = field(default_factory=list)
     secrets: list[str] = field(default_factory=list)
+    waiting: list[LedgerRow] = field(default_factory=list)
+    stays_closed: bool = False
+    gate_fields: list[str] = field(default_factory=list)
+    is_backup_closed: bool = False
 
     @staticmethod
     def of(merge: Merge) -> ReplayPlan:
         """Return the plan of a merge."""
-        return ReplayPlan(merge.replayed(), merge.left_out, sorted(merge.secrets))
+        states = merge.closure.fields if merge.closure else {}
+        return ReplayPlan(
+            entries=merge.replayed(),
+            left_out=merge.left_out,
+            secrets=sorted(merge.secrets),
+            waiting=merge.waiting(),
+            stays_closed=merge.closure is not None,
+            gate_fields=[f"{kind}.{name}" for kind, names in states.items() for name in names],
+            is_backup_closed=merge.is_backup_closed,
+        )
 
 
 def refuse_unused_selectors(merge: Merge) -> None:
@@ -49,10 +63,18 @@ def describe_replay(plan: ReplayPlan) -> Iterator[str]:
         yield "\n".join([heading, *_lines(plan.entries)])
     if uncompared := sum(entry.is_uncompared for entry in plan.entries):
         yield f"{uncompared:,} of these payments cannot be compared with their first run."
+    if plan.waiting:
+        yield "\n".join(["Payments that still wait, in `cs-cluster parked list`:", *_lines(plan.waiting)])
     if plan.left_out:
         yield "\n".join(["LEFT OUT, and not applied again:", *_lines(plan.left_out)])
     if plan.secrets:
         yield f"These secrets keep their later values: {', '.join(plan.secrets)}."
+    if plan.gate_fields:
+        yield f"These fields, which the gate reads, keep their later values: {', '.join(plan.gate_fields)}."
+    if plan.stays_closed:
+        yield f"The game STAYS CLOSED for maintenance. {HOW_TO_OPEN}"
+    elif plan.is_backup_closed:
+        yield "The game was CLOSED for maintenance at that moment, and that returns too. Open it as usual."
 
 
 def _by_selector(entries: list[LedgerRow]) -> dict[str, list[LedgerRow]]:

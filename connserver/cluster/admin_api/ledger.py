@@ -79,6 +79,7 @@ class ReplayStatus(AdminRecord):
     waiting: int = fallback(0)
     delivered: int = fallback(0)
     uncompared: int = fallback(0)
+    is_closed: bool = fallback(False)
 
 
 class GetReplayStatus(Request[ReplayStatus]):

@@ -13,6 +13,7 @@ system object in the partition of the object that it concerns. Backups contain e
 | `contents` | Tells a resent webhook from another one with the same key |
 | `merging` | During a restore, adds the entries of later data to those of the backup |
 | `replay` | After a restore, has those entries applied in order, while players are kept out |
+| `closures` | After a restore, keeps a closed game closed |
 | `applying` | Applies one entry, for a replay or for an operator |
 
 `partition.features.http.webhooks` records and applies webhooks.

@@ -42,6 +42,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid, object_id
 from connserver.protocol.records import pack_record, replace
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
+from partition.features.ledger.closures import HOLD_LOCAL, StoredHold, closed_gates, closure_to_hold
 from partition.features.ledger.comparing import Reversals
 from partition.features.ledger.entries import (
     IN_EFFECT_STATES,
@@ -55,10 +56,11 @@ from partition.features.ledger.entries import (
 )
 from partition.features.ledger.ledger import failed
 from partition.features.ledger.replay import REPLAY_KINDS, replay_images
+from partition.kernel.stops import Closure, StoredStops
 from partition.kernel.system_objects import records_in
 from partition.messages.operations import Refusal
 
-MERGED_KINDS: Final = (*KINDS, StoredSecrets.KIND, *REPLAY_KINDS)
+MERGED_KINDS: Final = (*KINDS, StoredSecrets.KIND, *REPLAY_KINDS, StoredStops.KIND, StoredHold.KIND)
 """The objects that a `Merge` needs."""
 
 _MOST_ADVANCED_FIRST: Final = ("applied", "running", "pending", "failed", "dismissed", "moved")
@@ -82,6 +84,8 @@ class Merge:
         self.unused_selectors = selectors - {"all"}
         self.secrets: dict[str, EncryptedSecret] = {}
         """The secrets that were set after the backup. A former value may have been replaced after a leak."""
+        self.closure: Closure | None = None
+        self.is_backup_closed = bool(closed_gates(backup))
         self._selectors = selectors
         self._backup = backup
         self._used_ids = {image.oid for image in backup if image.data is not None}
@@ -99,15 +103,21 @@ class Merge:
         merge = Merge(backup, set(leave_out))
         merge._merge_entries(later)
         merge._merge_secrets(later)
+        merge.closure = closure_to_hold(backup, later)
         return merge
 
     def replayed(self) -> list[LedgerRow]:
         """The entries that will be applied, in order."""
         return [entry.describe(oid) for oid, entry in self._pending()]
 
+    def waiting(self) -> list[LedgerRow]:
+        """The payments that will wait for an operator, without being tried."""
+        payments = (stored for stored in self._entries.values() if stored.entry.is_payment)
+        return [entry.describe(oid) for oid, entry in payments if entry.shown_state == "failed"]
+
     def changes(self, groups: Groups) -> list[Image]:
         """Return what to write over the backup's objects. Deleted ones have no data."""
-        unfinished = (image for image in self._backup if image.kind in REPLAY_KINDS)
+        unfinished = (image for image in self._backup if image.kind in (*REPLAY_KINDS, StoredHold.KIND))
         images = [replace(image, data=None) for image in unfinished]
         images += [entry.image(oid) for oid, entry in map(self._entries.__getitem__, self._changed_keys)]
         images += replay_images([oid for oid, _ in self._pending()], groups)
@@ -115,6 +125,11 @@ class Merge:
             data = pack_record(StoredSecrets(_secrets_in(self._backup) | self.secrets))
             for first in groups.firsts:
                 images.append(Image(object_id(first, SECRETS_LOCAL), StoredSecrets.KIND, 1, data))
+        if self.closure is not None:
+            data = pack_record(StoredHold(self.closure))
+            images += [
+                Image(object_id(first, HOLD_LOCAL), StoredHold.KIND, 1, data) for first in groups.firsts
+            ]
         # The last image of an id counts, so a new replay replaces the deletion of an unfinished one.
         return list({image.oid: image for image in images}.values())
 
@@ -310,7 +325,7 @@ def _skippable_ids(backup: Collection[Image], later: Collection[Image]) -> set[i
             continue  # all entries of a moved payment are merged together
         if entry.type == "erasure":
             continue  # it decides about later payments of its player
-        if entry.state == "applied":
+        if entry.state == "applied" and not entry.is_open:
             skippable.add(oid)
     return skippable
 

@@ -36,6 +36,7 @@ from partition.features.sessions.session import caller_of_session
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.handlers.methods import Method
+from partition.kernel.stops import Closure
 from partition.kernel.suspects import key_of
 from partition.kernel.waiting.work import Repeat
 from partition.messages.callers import Caller
@@ -75,7 +76,7 @@ class GatePolls:
 
     @property
     def _has_work(self) -> bool:
-        is_in_force = self._stops.maintenance or self._core.drains.reasons
+        is_in_force = self._stops.maintenance or self._core.drains.reasons or self._core.hold.closure
         return bool(self._gates or is_in_force or self._gate.is_restoring)
 
     def _poll_soon(self) -> None:
@@ -107,10 +108,25 @@ class GatePolls:
             self._poll_drains(guard)
 
     def _poll_maintenance(self, guard: CrashGuard) -> None:
-        refusal = restoring() if self._gate.is_restoring else self._find_refusal(guard, MAINTENANCE, LOGIN)
+        hold = self._core.hold
+        imposed = restoring() if self._gate.is_restoring else hold.refusal()
+        if imposed is not None:
+            self._close(imposed)
+            if not hold.write_fields():
+                return
+        refusal = self._find_refusal(guard, MAINTENANCE, LOGIN)
         if refusal is None:
-            self._stops.await_players()
+            self._stops.record_closure(None)
+            if imposed is None:
+                self._stops.await_players()
             return
+        with self._core.states.noting_reads() as fields:  # asked again, so that an open game pays nothing
+            self._find_refusal(guard, MAINTENANCE, LOGIN)
+        self._close(refusal)
+        self._stops.record_closure(Closure(refusal.reason, fields))
+        hold.end()
+
+    def _close(self, refusal: ClientError) -> None:
         if self._stops.maintenance is None:
             self._rooms.downtime.begin_maintenance()
         if not self._stops.is_closed:

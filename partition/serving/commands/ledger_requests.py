@@ -99,6 +99,7 @@ def _assign(request: ledger.AssignPayment, group: Group, now: float) -> ledger.L
 def _get_status(request: ledger.GetReplayStatus, group: Group, now: float) -> ledger.ReplayStatus:
     progress = group.replayer.progress or Replay(total=0)
     result = group.replayer.result
+    maintenance = group.stops.maintenance
     opened = () if progress.total else group.store.images(OPEN)  # during a replay, there can be very many
     return ledger.ReplayStatus(
         total=progress.total,
@@ -108,6 +109,7 @@ def _get_status(request: ledger.GetReplayStatus, group: Group, now: float) -> le
         waiting=sum(entry.is_payment for _, entry in entries_in(opened)),
         delivered=result.delivered,
         uncompared=result.uncompared,
+        is_closed=bool(group.core.hold.closure or (maintenance and maintenance.closure)),
     )
 
 

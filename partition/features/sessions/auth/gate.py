@@ -14,6 +14,7 @@ from typing import Final
 
 from connserver import telemetry
 from connserver.errors import ClientError
+from connserver.limits import STAFF_ROLE
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
@@ -108,6 +109,7 @@ class Gate:
         self._sessions = core.sessions
         self._turn = core.turn
         self._ledger = core.ledger
+        self._hold = core.hold
         self._stops = core.stops
         self._people = people
         self._presence = presence
@@ -194,6 +196,8 @@ class Gate:
     def _ask(
         self, name: str, caller: Caller, address: str, claims: Message, room: str = ""
     ) -> ClientError | None:
+        if self._hold.closure is not None and STAFF_ROLE not in caller.roles:
+            return self._hold.refusal()
         for gate in self._dispatcher.plugins.gates:
             if (error := self.ask_one(gate, name, room, caller, address, claims)) is not None:
                 return error

@@ -96,9 +96,9 @@ class PlayerLimit:
             self._core.objects.delete(self._oid, StoredPlayerLimit.KIND)
 
     def announce(self) -> None:
-        """In the first group, send the limit to the others now, instead of with their next grants."""
-        for first in self._core.router.groups.firsts[1:]:
-            self._core.router.send_volatile(object_id(first, 0), SlotGrant(self.limit))
+        """In the first group, send an operator's limit to all groups now, ahead of their next grants."""
+        for first in self._core.router.groups.firsts:
+            self._core.router.send_volatile(object_id(first, 0), SlotGrant(self.limit, opens=not self.limit))
 
     # --- logins ---
 
@@ -212,6 +212,8 @@ class PlayerLimit:
 
     def _on_grant(self, grant: SlotGrant) -> None:
         self.change(grant.limit)
+        if grant.opens:
+            self._core.hold.end()
         if grant.report != self._reported_at:
             return  # a later report has already told the first group that this one lacks these slots
         self._unanswered_since = None
