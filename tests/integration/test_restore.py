@@ -11,6 +11,7 @@ import pytest
 
 from connserver.admin.host.tasks import HostTask
 from connserver.cluster.messages import OperationRecord
+from connserver.storage.ownership import drop_tables
 from tests.support.cluster import PATIENT, new_cluster
 from tests.support.restored_game import BACKUPS, PLAYERS, PLUGIN, Game
 
@@ -172,3 +173,36 @@ def test_a_new_game_starts_from_a_moment_of_a_directory(game: Game) -> None:
     game.run(*words, "--before", "update")
     assert game.earn(1) == 501
     assert not [*game.cluster.folder.rglob("assembled.backup")]
+
+
+def test_every_spelling_shows_the_plan_and_keeps_the_splits(game: Game) -> None:
+    game.run("up", "--detach")
+    game.run("group", "split", "0", "--yes")
+    game.back_up_at_5_and_reach_7()
+    for first, *further in (
+        [("restore", game.backup, "--yes")],
+        [("restore", game.backup), ("up", "--detach"), ("recover", "--all", "--yes")],
+        [("up", "--from", game.backup, "--dry-run"), ("up", "--from", game.backup, "--detach")],
+    ):
+        game.run("down")
+        game.run("reset", "--yes")
+        plan = game.run(*first)
+        assert "To restore test:" in plan and "runs with 2 partition groups" in plan
+        for words in further:
+            assert "earlier attempt" not in game.run(*words)
+        assert game.earn(1) == 6
+        assert len(game.cluster.status()["groups"]) == 2
+
+
+def test_a_game_that_has_its_logs_continues_a_file_in_an_empty_database(game: Game, postgres: str) -> None:
+    game.configure(f'[storage]\ndsn = "{postgres}"\n')
+    game.run("up", "--detach")
+    game.earn(5)
+    game.run("down")
+    game.run("backup", game.backup)
+    with psycopg.connect(postgres) as database:
+        drop_tables(database)
+    assert "keep their logs" in game.run("restore", game.backup)
+    game.run("up", "--detach")
+    game.run("recover", "--all", "--yes")
+    assert game.earn(1) == 6

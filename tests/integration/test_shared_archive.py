@@ -152,3 +152,19 @@ def test_a_damaged_page_leads_to_a_failover(machines):
     wait_for("the failover", lambda: n2.status()["storage"]["node"] == "n2", 40)
     assert play(n1) == {3}
     wait_for("the damaged database to be set aside", lambda: [*storage.glob("replaced-*")], 40)
+
+
+def test_empty_machines_adopt_the_splits_that_one_of_them_restores(machines):
+    first, *others = machines
+    history_rows(first)
+    for machine in machines:
+        machine.kill()
+    for machine in machines:
+        succeed(machine, "reset", "--yes")
+    for machine in others:
+        machine.start()
+    assert play(first.up("--from", str(first.folder / "game.backup"))) == {3}
+    wait_for("all processes", first.in_full)
+    assert len(others[0].status()["groups"]) == 2
+    first.kill()
+    assert play(others[0]) == {4}
