@@ -94,7 +94,7 @@ def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
         return Purpose.NONE  # the own data of a staging server or a developer
     if is_copy(config) or config.local.open_login:
         return Purpose.REHEARSAL
-    if _claims_production(config) or read_purpose(config) is Purpose.PRODUCTION:
+    if is_declared_production(config):
         return Purpose.PRODUCTION
     if origin is None:
         return Purpose.NONE
@@ -104,6 +104,11 @@ def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
         # If production is no service either, as in a container, a recovery looks just like a rehearsal.
         return Purpose.REHEARSAL if origin.is_service else Purpose.UNDECIDED
     return Purpose.REHEARSAL if _runs_beside(config, origin) else Purpose.NONE
+
+
+def is_declared_production(config: ClusterConfig) -> bool:
+    """For a machine that is no copy: whether that was stated, rather than assumed for lack of an answer."""
+    return _claims_production(config) or read_purpose(config) is Purpose.PRODUCTION
 
 
 def _claims_production(config: ClusterConfig) -> bool:

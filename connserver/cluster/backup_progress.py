@@ -13,6 +13,9 @@ class BackupProgress(Struct, frozen=True):
     is_offsite_continuous: bool = False
     has_remote: bool = False
     expiry_problem: str = ""
+    cluster_id: str = ""
+    replaced_by: str = ""
+    """The short ID of the game data that has succeeded `cluster_id` at the remote, or ""."""
 
 
 class BackupAges(Struct, frozen=True, kw_only=True):

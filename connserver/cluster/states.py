@@ -97,6 +97,7 @@ CriticalAlertName = Literal[
     "archive-incomplete",
     "storage-foreign",
     "storage-down",
+    "server-replaced",
 ]
 WarningAlertName = Literal[
     "node-stopped",

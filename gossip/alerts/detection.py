@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from connserver.cluster.admin_api.plugins import ATTACHED
+from connserver.cluster.disk_usage import usage_in
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.messages.routes import StatusRow
 from connserver.cluster.outage import with_detail
@@ -52,6 +53,7 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
         *_damaged_objects(cluster),
         *_unreadable_objects(cluster),
         *_behind(cluster),
+        *_replaced(cluster),
         *capacity_alerts(cluster, routes),
     ]
     if cluster.is_isolated:
@@ -200,6 +202,22 @@ def _processes(cluster: ClusterState) -> Iterable[Alert]:
             yield Alert("log-lines-lost", f"node:{row.node}", text)
         elif row.role in JOB_ALERTS and row.state == "ready" and row.reason:
             yield Alert(JOB_ALERTS[row.role], f"node:{row.node}", row.reason)
+
+
+def _replaced(cluster: ClusterState) -> Iterable[Alert]:
+    """Another server has restored this game from its off-site backups."""
+    with_job = {row.node for row in cluster.processes if row.role == BACKUP}
+    for node in sorted(with_job.intersection(cluster.records)):
+        report = usage_in(cluster.records[node].storage).backup
+        if report and report.replaced_by and cluster.states[node] in LIVING:
+            text = (
+                f"Another server (cluster ID {report.replaced_by}) has replaced this one, so a recovery "
+                "would leave out what players do and pay here. If they are there, stop this server for good. "
+                "If they are here, stop both, and run `cs-cluster restore --cluster-id "
+                f"{report.cluster_id}` here."
+            )
+            yield Alert("server-replaced", "cluster", text)
+            return
 
 
 def _sql_views(cluster: ClusterState) -> Iterable[Alert]:

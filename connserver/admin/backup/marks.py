@@ -10,7 +10,7 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from connserver.admin.backup.directory import BackupDirectory
-from connserver.admin.backup.names import RESTORE, Mark, parse_name
+from connserver.admin.backup.names import Mark, parse_name
 from connserver.admin.backup.names import MarkedChange as MarkedChange
 from connserver.admin.backup.targets import mark_name
 from connserver.admin.client import Admin
@@ -20,7 +20,6 @@ from connserver.cluster.feature_levels import FeatureLevel, stored_feature_level
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.errors import ConnServerError
-from connserver.util.accounts import acting_as
 
 ARCHIVE_TIMEOUT_S: Final = 4.0
 CUT_TIMEOUT_MS: Final = 3_000
@@ -107,12 +106,6 @@ def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: boo
             wait_until_archived(admin, dsn, ARCHIVE_TIMEOUT_S)
         step = write_step(dsn, directory, last_position(directory), force=True, label=label, bounds=bounds)
     return step.position.ms
-
-
-def mark_replaced(config: ClusterConfig, cluster_id: str, time: float) -> None:
-    """Record that a restore has replaced this game data, whose backups then expire with its successor's."""
-    with acting_as(Locations(config).owner):
-        BackupDirectory.of(config, cluster_id).write_mark(_position(time), RESTORE)
 
 
 def _position(time: float) -> int:

@@ -61,11 +61,13 @@ class RemoteCopy:
         """A value that changes with rclone's configuration file."""
         return versions([self._config_file]) if self._config_file else None
 
-    def list_sizes(self) -> dict[str, int]:
-        """Return the size of each file, by its relative path."""
+    def list_sizes(
+        self, folders: str = f"*{FOLDER_SUFFIX}", timeout_s: float | None = None
+    ) -> dict[str, int]:
+        """Return the size of each full backup and each file in these folders, by its relative path."""
         options = ["--files-only", "--recursive", "--max-depth=2", "--format=sp"]
-        options += ["--include=/*.backup", f"--include=/*{FOLDER_SUFFIX}/*"]
-        result = self._run("lsf", *options, paths=[self.location])
+        options += ["--include=/*.backup", f"--include=/{folders}/*"]
+        result = self._run("lsf", *options, paths=[self.location], timeout_s=timeout_s)
         if result.returncode == DIRECTORY_NOT_FOUND and not result.stdout:  # the first upload creates it
             return {}
         rows = (line.partition(";") for line in _output(result).split("\n"))

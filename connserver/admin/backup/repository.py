@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from subprocess import TimeoutExpired
 from typing import Final
 
 from connserver.admin.backup.catalog import Catalog
@@ -30,9 +31,9 @@ class Repository:
         self.is_remote = remote is not None
         self._remote = remote
 
-    def catalog(self, cluster: str = "") -> Catalog:
+    def catalog(self, cluster: str = "", timeout_s: float | None = None) -> Catalog:
         """List the backups. If they are of several games, `cluster` must name one of them."""
-        entries = [entry for entry in map(parse_name, self._list_names()) if entry]
+        entries = [entry for entry in map(parse_name, self._list_names(timeout_s)) if entry]
         games = sorted({entry.cluster for entry in entries})
         if len(games) <= 1:
             return Catalog(entries, self.location)
@@ -65,9 +66,14 @@ class Repository:
         self._remote.download([name for name in names if not (scratch / name).exists()], scratch, show)
         return scratch
 
-    def _list_names(self) -> list[str]:
+    def _list_names(self, timeout_s: float | None) -> list[str]:
         if self._remote is not None:
-            return list(self._remote.list_sizes())
+            try:
+                return list(self._remote.list_sizes(timeout_s=timeout_s))
+            except TimeoutExpired:
+                raise ClusterError(
+                    "its listing takes too long; name it as the source to wait for it"
+                ) from None
         try:
             return list_directory(Path(self.location))
         except OSError as error:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import threading
 import time
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +21,7 @@ from connserver.admin.backup.job.housekeeping import Housekeeping
 from connserver.admin.backup.job.offsite import OffsiteCopy
 from connserver.admin.backup.remote_errors import RemoteFull
 from connserver.admin.backup.retention import HOUR_S
+from connserver.admin.backup.takeover import publish_claims
 from connserver.admin.copies import is_copy
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.cluster.backup_progress import BackupProgress
@@ -60,6 +62,7 @@ class Backups:
         self._housekeeping = Housekeeping(config.backup, self._directory, self._fulls)
         self._offsite = OffsiteCopy(config, self._directory, self._fulls)
         self._has_remote = bool(config.backup.copy_to) and not is_copy(config)
+        self._publish_claims = partial(publish_claims, config)
         self._stepping = Activity(self._continuous.run, STEP_INTERVAL_S)
         self._trimming = Activity(self._housekeeping.make_room, CHECK_INTERVAL_S)
         self._taking = Activity(self._take, CHECK_INTERVAL_S, RETRY_S)
@@ -121,6 +124,7 @@ class Backups:
         self._sending.wake()
 
     def _take(self, now: float) -> None:
+        self._publish_claims()  # first, or the remote would take the next backup for unrelated data
         before = self._fulls.verified
         self._fulls.run(now)
         self._has_taken = True
@@ -169,6 +173,8 @@ class Backups:
             offsite_until=offsite_until,
             is_offsite_continuous=self._is_offsite_continuous,
             has_remote=self._has_remote,
+            cluster_id=self._directory.series.short_id,
+            replaced_by=self._offsite.replaced_by,
             expiry_problem=self._expiry_problem,
         )
 

@@ -13,6 +13,8 @@ from connserver.errors import ClusterError, ConnServerError
 
 OWN_BACKUPS: Final = ""
 """The source that `open_repository` takes for this machine's backup directory."""
+OPTIONAL_LISTING_S: Final = 30
+"""A remote that is down must not hold up a restore from this machine's backups for longer."""
 
 
 class Sources:
@@ -22,14 +24,18 @@ class Sources:
         self.listings: dict[Repository, Catalog] = {}
         self.problems: list[str] = []
         for source in sources:
+            has_backups = any(listing.fulls for listing in self.listings.values())
+            timeout_s = OPTIONAL_LISTING_S if has_backups else None
             try:
                 repository = open_repository(source, config, show)
                 show(f"listing {repository.location}")
-                self.listings[repository] = repository.catalog(config.cluster.name if config else "")
+                self.listings[repository] = repository.catalog(
+                    config.cluster.name if config else "", timeout_s
+                )
             except ConnServerError as error:
                 if len(sources) == 1:
                     raise
-                self.problems.append(f"the backups in {source or 'this machine'} are left out: {error}")
+                self.problems.append(f"the backups of {source or 'this machine'} are left out: {error}")
         if not self.listings:
             raise ClusterError(". ".join(self.problems))
         entries = {entry for listing in self.listings.values() for entry in listing.entries}

@@ -36,6 +36,7 @@ WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "failovers-frequent",
     "primary-moved",
     "backup-failed",
+    "server-replaced",
     "certificate-failed",
     "notifier-failed",
 )

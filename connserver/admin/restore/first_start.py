@@ -6,15 +6,14 @@ A marker file has the new cluster id and the backup's name until that is done, s
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
 from connserver.admin.client import Admin
-from connserver.admin.copies import is_copy
 from connserver.admin.host.tasks import HostTask
-from connserver.admin.restore.journal import CLOSED, TASK_KIND, read_journal
+from connserver.admin.restore.journal import TASK_KIND
 from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.capacity import primaries_in_turn
@@ -69,7 +68,6 @@ async def _start_groups(config: ClusterConfig, file: Path) -> None:
     from connserver.config import Locations
 
     locations = Locations(config)
-    _take_over_backups(config)
     with ExitStack() as stack:
         if not is_task_running(locations.cluster_dir):  # otherwise `cs-cluster restore` reports this step
             text = "starting the groups, which needs a majority of their nodes"
@@ -78,18 +76,6 @@ async def _start_groups(config: ClusterConfig, file: Path) -> None:
         while not await asyncio.to_thread(_try_start_groups, config, locations):
             await asyncio.sleep(POLL_INTERVAL_S)
         system.remove_file(locations.cluster_dir / MARKER_FILE)
-
-
-def _take_over_backups(config: ClusterConfig) -> None:
-    """In production, let the scheduled backups continue the source's. Only a start settles what a copy is."""
-    from connserver.admin.backup.marks import mark_replaced
-
-    last = read_journal(config, CLOSED)
-    if last is None or last.order.source is None or last.order.former_id:
-        return
-    if last.order.source.cluster_id and config.backup.every_hours and not is_copy(config):
-        with suppress(OSError):  # a broken disk for backups must not keep the game down
-            mark_replaced(config, last.order.source.cluster_id, last.replaced_at)
 
 
 def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:

@@ -163,17 +163,19 @@ def conclude(config: ClusterConfig, outcome: Journal) -> None:
         with acting_as(locations.owner), StateLock(locations.cluster_dir):
             for node in config.host_nodes:
                 _switch_node(config, node.name, outcome)
-            _record_descent(config, outcome)
             _hand_over_to_supervisor(config, order)
+            _record_descent(config, outcome)
     close_journal(config)
 
 
 def _record_descent(config: ClusterConfig, outcome: Journal) -> None:
-    from connserver.admin.backup.marks import mark_replaced
+    from connserver.admin.backup.takeover import record_former, store_claims
 
-    if outcome.order.former_id and Locations(config).backup_dir.is_dir():
-        with suppress(OSError):  # a broken disk for backups must not keep the game down
-            mark_replaced(config, outcome.order.former_id, outcome.replaced_at)
+    order = outcome.order
+    record_former(config, order.cluster_id, order.former_id, outcome.replaced_at)
+    if order.source and is_leader(config, order):  # the other machines cannot tell a rehearsal
+        endings = [each for each in order.source.endings if not order.former_id.startswith(each.cluster_id)]
+        store_claims(config, order.cluster_id, endings, outcome.replaced_at, order.source.domain)
 
 
 def _hand_over_to_supervisor(config: ClusterConfig, order: Order) -> None:

@@ -78,7 +78,7 @@ def restore_command(
         has_options = any((at, before, dry_run, yes, cluster_id, leave_out))
         if not has_options and load_if_empty(context, Path(source), as_json=as_json):
             return
-    if not (at or before or source):
+    if not (at or before or source or cluster_id):
         raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
     if at:
         _refuse_rest_of_time(words)

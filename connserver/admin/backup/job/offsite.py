@@ -19,6 +19,7 @@ from typing import Final
 
 from connserver import telemetry
 from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.descent import Descent
 from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.integrity import verify_increment
 from connserver.admin.backup.job.activity import Activity
@@ -27,7 +28,7 @@ from connserver.admin.backup.job.housekeeping import discard_increment, share_of
 from connserver.admin.backup.job.rclone_server import RcloneServer
 from connserver.admin.backup.job.uploader_choice import UploaderChoice
 from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
-from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, parse_name
+from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, Succession, parse_name
 from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import RemoteFull, RemoteRefusal
@@ -42,6 +43,8 @@ MAX_QUEUED_FILES: Final = 30
 """After a longer outage, `synchronize` catches up, because it can skip steps and upload in parallel."""
 DOWNLOAD_PERIOD_HOURS: Final = 7 * DAY_HOURS
 """A remote without checksums is read back once in this time."""
+WATCH_INTERVAL_S: Final = 300
+"""How often the uploader looks for a successor, which needs only a short listing."""
 AUDIT_RETRY_S: Final = Backoff(60.0, HOUR_S)
 EXPIRY_RETRY_S: Final = Backoff(900.0, 6 * HOUR_S)
 
@@ -58,6 +61,8 @@ class OffsiteCopy:
         """Whether the remote gets increments as well as full backups."""
         self.newest: tuple[float, Position | None] = 0.0, None
         """The time is 0 if the remote has no backup. The position is None without increments."""
+        self.replaced_by = ""
+        """The ID of the game data that has succeeded this server's, or "". Uploads go on regardless."""
         self._config = config.backup
         self._directory = directory
         self._fulls = fulls
@@ -65,6 +70,7 @@ class OffsiteCopy:
         self._remote = RemoteCopy(config.backup, config.file.parent, lambda: find_rclone(config))
         self._server = RcloneServer(self._remote)
         self._listed_at = 0.0
+        self._watched_at = 0.0
         self._is_listing_due = True
         self._is_expiry_due = False
         self._audited_hour: float | None = None
@@ -123,7 +129,9 @@ class OffsiteCopy:
         if not (self.is_uploader and self.is_continuous):
             self._is_streaming = False
         if not self.is_uploader:
+            self._upload_claims()
             return
+        self._watch(now)
         self._is_full = False
         try:
             self._upload_missing(now)
@@ -181,9 +189,32 @@ class OffsiteCopy:
             _report_lost((known - intact) & local.names)
         self._remove_copies(known - intact)
         self._add_copies(intact)
+        self._find_successor(sizes)
         self._listed_at = now
+        self._watched_at = now
         self._is_listing_due = False
         self._is_expiry_due = True
+
+    def _watch(self, now: float) -> None:
+        if 0 <= now - self._watched_at < WATCH_INTERVAL_S:
+            return
+        names = self._remote.list_sizes(self._directory.series.descent_folder)
+        if any(isinstance(parse_name(name), Succession) and name not in self._copies for name in names):
+            self._list(now)
+        self._watched_at = now
+
+    def _find_successor(self, remote: Iterable[str]) -> None:
+        series = self._directory.series
+        # This server's own restore may not have reached the remote yet.
+        catalog = Catalog.of({*remote, *self._directory.catalog().names}, series.cluster)
+        succession = Descent.of(catalog.entries).replacement(series.short_id)
+        self.replaced_by = succession.cluster_id if succession else ""
+
+    def _upload_claims(self) -> None:
+        """Only the machine that has loaded a backup knows which other servers that has replaced."""
+        local = self._local_catalog()
+        records = (entry for entry in local.entries if isinstance(entry, Succession))
+        self._upload(local, {each.name for each in records if each.ending.role != "former"} - self._copies)
 
     def _plan(self, local: Catalog, now: float) -> list[list[str]]:
         remote = self._remote_catalog()
@@ -197,7 +228,9 @@ class OffsiteCopy:
         for batch in self._plan(local, now):
             with self._lock:
                 streamed = set(self._queue) if self._is_streaming else set()
-            self._upload(local, set(batch) - streamed - self._damaged)
+                # The plan does not see the copies of a predecessor that has gone on.
+                missing = set(batch) - self._copies
+            self._upload(local, missing - streamed - self._damaged)
 
     def _repair(self, now: float) -> None:
         if self._damaged:
@@ -277,7 +310,7 @@ class OffsiteCopy:
         removable = set(remote.names)
         if newest := remote.find_moment(now + CLOCK_TOLERANCE_S):
             removable.difference_update(remote.files_of(newest))
-        outdated = expired(Catalog([*remote.entries, *waiting]), self._config, now)
+        outdated = expired(Catalog([*remote.entries, *waiting], order=remote.order), self._config, now)
         names = [name for name in outdated if name in removable]
         self._remote.remove(names)
         self._remove_copies(names)
