@@ -27,6 +27,7 @@ FOR_ANY_RELEASE: Final = frozenset(
     | {"client", "dev", "install", "keygen", "reset", "send", "service", "test", "types", "up"}
 )
 """Commands that are allowed while the cluster runs at a feature level that this release has retired."""
+LOST_SERVER: Final = "To replace a lost server, run `cs-cluster deploy USER@HOST --from BACKUP`"
 
 
 def _is_missing(path: Path) -> bool:
@@ -68,12 +69,14 @@ def _implied_file(root: click.Context, missing: str) -> Path:
             f"{missing} does not exist here; run this command in {enclosing.parent}, or select a cluster "
             "with --cluster"
         )
-    services = f". This machine's services run {' and '.join(map(str, files))}" if files else ""
+    advice = f". This machine's services run {' and '.join(map(str, files))}" if files else ""
     if is_default and not files and any(SYSTEM_UNITS.glob(f"{UNIT_PREFIX}*.service")):
-        services = ". To manage this machine's service, use sudo"
+        advice = ". To manage this machine's service, use sudo"
+    if root.invoked_subcommand == "restore" and not advice:
+        advice = f". {LOST_SERVER}, or `cs-cluster up --from BACKUP` on the new machine"
     raise ClusterError(
         f"{missing} does not exist; select the cluster with `cs-cluster --cluster path/to/cluster.toml …` or "
-        f"the variable CS_CLUSTER{services}"
+        f"the variable CS_CLUSTER{advice}"
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -12,18 +12,21 @@ import click
 
 from connserver.admin.operations import ask_once
 from connserver.cli.confirmation import confirm
-from connserver.cli.find import load
+from connserver.cli.find import LOST_SERVER, load
+from connserver.cli.host.backup_list import print_backups
 from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
-from connserver.cli.vocabulary import dry_run_option, yes_option
-from connserver.errors import ClusterError, StalePlan
+from connserver.cli.vocabulary import WAYS_BACK, dry_run_option, yes_option
+from connserver.errors import ClusterError, ConnServerError, StalePlan
 
 if TYPE_CHECKING:
     from connserver.admin.restore.local import LocalGame, RestoreResult
     from connserver.admin.restore.remote import DeployedGame
     from connserver.admin.restore.source import Selection
 
-_REST_OF_TIME: Final = re.compile(r"(?i:ago|\d*[ap]m|utc|\d\d?:\d\d.*)|[A-Z]{2,3}T|\w+/\w+")
+_REST_OF_TIME: Final = re.compile(
+    r"(?i:ago|today|yesterday|\d*[ap]m|utc([+-].+)?|\d\d?:\d\d.*)|[A-Z]{2,3}T|\w+/\w+"
+)
 
 
 @click.command("restore")
@@ -61,7 +64,7 @@ def restore_command(
     starts the game. `restore --before restore` undoes it. Settings, secret files and logs do not change.
     Payments, erasures, bans and credentials since that moment are applied again.
 
-    For a deployed game, name all its machines. `cs-cluster backup list` shows what can be restored.
+    For a deployed game, name all its machines. Without options, it lists the moments that can be restored.
 
     \b
     Examples:
@@ -79,6 +82,8 @@ def restore_command(
         if not has_options and load_if_empty(context, Path(source), as_json=as_json):
             return
     if not (at or before or source or cluster_id):
+        if not as_json:
+            _print_moments(context, words)
         raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
     if at:
         _refuse_rest_of_time(words)
@@ -94,6 +99,17 @@ def restore_command(
         _print_result(result, words)
 
 
+def _print_moments(context: click.Context, words: tuple[str, ...]) -> None:
+    if words and "@" not in words[0]:  # probably a player, a time or a mistyped file
+        echo(f"{words[0]} is neither a file nor a USER@HOST.", err=True)
+        return
+    ssh_options = dropwhile(lambda word: not word.startswith("-"), words)
+    try:
+        print_backups(context, [*words[:1], *ssh_options], cluster_id="", shows_all=False, as_json=False)
+    except ConnServerError as error:
+        echo(f"The moments cannot be listed: {error}.", err=True)
+
+
 def _refuse_rest_of_time(words: tuple[str, ...]) -> None:
     """Without quotes, the last word of `--at 14:05 UTC` would be taken for a server."""
     for word in takewhile(lambda word: not word.startswith("-"), words):
@@ -106,7 +122,7 @@ def _refuse_rest_of_time(words: tuple[str, ...]) -> None:
 def _find_game(
     context: click.Context, words: tuple[str, ...], progress: TerminalProgress
 ) -> LocalGame | DeployedGame:
-    from connserver.admin.deploy.ssh import Server
+    from connserver.admin.deploy.ssh import ConnectionLost, Server
     from connserver.admin.restore.local import LocalGame
     from connserver.admin.restore.remote import DeployedGame
     from connserver.config.load import load_for_other_host
@@ -116,7 +132,11 @@ def _find_game(
     destinations = [words[0], *takewhile(lambda word: not word.startswith("-"), words[1:])]
     servers = [Server(each, words[len(destinations) :]) for each in destinations]
     config = load_for_other_host(Path(context.find_root().obj["cluster"] or "cluster.toml"))
-    return DeployedGame.connect(config, servers, progress)
+    try:
+        return DeployedGame.connect(config, servers, progress)
+    except ConnectionLost as error:
+        advice = LOST_SERVER if "@" in words[0] else f"{words[0]} was taken for a server. {WAYS_BACK}"
+        raise ConnectionLost(f"{error}. {advice}") from None
 
 
 def _restore(

@@ -14,6 +14,7 @@ from connserver.admin.restore.archive_seed import has_empty_database, seed_archi
 from connserver.admin.restore.new_game import has_game_data
 from connserver.admin.restore.source import Selection
 from connserver.cli.find import load
+from connserver.cli.host.moments import can_ask
 from connserver.cli.host.new_game import restore_new_game
 from connserver.cli.output import ChangingText, echo, print_json
 from connserver.config import ClusterConfig, node_of_this_machine
@@ -24,7 +25,8 @@ def load_if_empty(context: click.Context, file: Path, *, as_json: bool) -> bool:
     """Return False, and change nothing, if the database has game data."""
     config = None
     with suppress(ConfigError, ClusterError):  # the backup may supply what is missing
-        config = load(context)
+        # In an empty directory, a script means a new game there, and never this machine's service.
+        config = load(context, None if can_ask() else context.find_root().obj["cluster"])
     fault = ""
     if config is None or not has_game_data(config):
         cluster_file = context.find_root().obj["cluster"]

@@ -12,7 +12,7 @@ import { groupByPlugin, describeChange } from "./plugins.js";
 import { inProgress } from "./progress.js";
 import { sortGroups } from "./squares.js";
 import { split, verdict } from "./verdict.js";
-import { ago, count, excerpt, listed, size, visible } from "./words.js";
+import { ago, count, excerpt, formatTime, listed, size, visible } from "./words.js";
 
 const node = (name, more = {}) => ({ name, state: "alive", version: "1.0", turn: "", waits: "", ...more });
 const member = (name, ready = true) => ({ node: name, status: "normal", ready, lag: 0, problem: "" });
@@ -135,4 +135,11 @@ test("a draft becomes arguments of the declared types", () => {
   assert.equal(
     readDraft({ ...bag, "/owner#option": "1", "/note": "7", "/tags#given": true }),
     '{"bag":{"__proto__":[9007199254740993],"b":"word"},"owner":null,"note":"7","tags":[]}');
+});
+
+test("a time names its zone, so that a command on any machine reads it alike", () => {
+  process.env.TZ = "America/St_Johns";
+  assert.equal(formatTime("2026-07-01T01:05:09Z"), "2026-06-30 22:35:09 UTC-02:30");
+  process.env.TZ = "UTC";
+  assert.equal(formatTime("2026-07-01T01:05:09Z", new Date("2026-07-01T12:00Z")), "01:05:09 UTC");
 });

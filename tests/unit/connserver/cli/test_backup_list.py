@@ -65,6 +65,17 @@ def test_a_server_is_asked_with_words_that_it_accepts():
         )
 
 
+def test_restore_without_a_moment_lists_them_and_fails():
+    points = json.loads(run("list", "saved", "--json"))
+    with patch("connserver.admin.deploy.remote_command.ask_server", return_value=points):
+        result = CliRunner().invoke(group, "restore root@a.invalid root@b.invalid -- -p 22")
+    assert result.exit_code == 2
+    assert "reload game" in result.stdout
+    assert "--at TIME -- -p 22`" in result.stdout
+    assert "no backups yet" in CliRunner().invoke(group, "restore").stdout
+    assert not CliRunner().invoke(group, "restore --json").stdout
+
+
 def test_a_script_that_has_written_a_backup_named_list_still_does():
     with patch("connserver.cli.host.backup._back_up") as back_up:
         assert "no backups yet" in run("list")
@@ -89,7 +100,18 @@ def test_a_source_without_backups_may_be_mistyped():
     assert "check that path" in run("list", "empty")
 
 
-@pytest.mark.parametrize("time", ["14:05 UTC", "2h ago", "2:05 pm", "2023-11-15 14:05", "2pm Europe/Paris"])
+@pytest.mark.parametrize(
+    "time",
+    [
+        "14:05 UTC",
+        "2h ago",
+        "18:30 yesterday",
+        "14:05 UTC+01:00",
+        "2:05 pm",
+        "2023-11-15 14:05",
+        "2pm Europe/Paris",
+    ],
+)
 def test_restore_takes_no_part_of_a_time_for_a_server(time):
     with patch("connserver.cli.host.restore._find_game", side_effect=AssertionError):
         assert "in quotes" in CliRunner().invoke(group, ["restore", "--at", *time.split()]).output

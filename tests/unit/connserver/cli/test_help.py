@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.deploy.ssh import ConnectionLost
 from connserver.cli import COMMANDS, group, main
 from connserver.cli.vocabulary import WAYS_BACK
 
@@ -71,3 +72,16 @@ def test_other_mistakes_do_not(line, refusal) -> None:
 def test_reset_warns_before_it_advises_to_stop_the_game(refusal, monkeypatch) -> None:
     monkeypatch.setattr("connserver.admin.host.reset.is_running", lambda config: True)
     assert WAYS_BACK in refusal("reset", status=1)
+
+
+def test_restore_without_a_reachable_game_says_what_else_to_do(refusal, monkeypatch, tmp_path) -> None:
+    def fail(server):
+        raise ConnectionLost("the connection has failed")
+
+    monkeypatch.setattr("connserver.admin.deploy.ssh.Server._log_in", fail)
+    monkeypatch.setattr("connserver.config.service_unit.SYSTEM_UNITS", tmp_path)
+    assert WAYS_BACK in refusal("restore ann --at 1h", status=1)
+    assert "To replace a lost server" in refusal("restore root@a.invalid --at 1h", status=1)
+    (tmp_path / "cluster.toml").unlink()
+    assert "up --from BACKUP" in refusal("restore --from saved", status=1)
+    assert "up --from BACKUP" in refusal("restore")
