@@ -6,10 +6,10 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import from_bigint
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.world import NEWEST
-from partition.features.ledger.merging import MERGED_KINDS, Merge
+from partition.features.ledger.merging import CLOSURE_KINDS, MERGED_KINDS, Merge
 from partition.process.archived_groups import write_images
 
-__all__ = ["MERGED_KINDS", "Merge", "archived_ledger", "write_images"]
+__all__ = ["CLOSURE_KINDS", "MERGED_KINDS", "Merge", "archived_ledger", "write_images"]
 
 
 def archived_ledger(connection: BoundedConnection) -> list[Image]:

@@ -61,9 +61,21 @@ def reset_world(
     preserved = _preserved_paths(config, folder)
     _refuse_other_folder(config, folder, preserved)
     if approve is not None:
+        written = _write_times(config, folder)
         approve(_question(config, folder, preserved, show))
+        if _write_times(config, folder) != written:
+            raise ClusterError(
+                f"the game data of {name} has changed since the question, so nothing was deleted; repeat "
+                "the command"
+            )
+        return reset_world(config)  # meanwhile, a restore may have begun, or a backup been written
     _delete(config, folder, preserved)
     return ResetResult(name, str(folder), deleted=True, kept=tuple(map(str, preserved)))
+
+
+def _write_times(config: ClusterConfig, folder: Path) -> dict[Path, int]:
+    """Return when the nodes' files were written. Every start or restore changes some of them."""
+    return {path: path.stat().st_mtime_ns for node in config.nodes for path in _files(folder / node.name, ())}
 
 
 def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collection[Path]) -> None:

@@ -141,6 +141,9 @@ class _Command:
     def attempt(self) -> None:
         """Plan what is left of the change, and carry it out. Raises StalePlan."""
         self._switching = None
+        if self._cluster_id() not in self._approved:  # after a restore, the findings are about other data
+            self._plans.clear()
+            self._canary_impacts = []
         if self._change.action == "rollback":
             _wait_for_primaries(self._admin, self._claim.selected_groups(), self._show)
         self._show("")

@@ -156,10 +156,12 @@ def later_ledger(
     config: ClusterConfig, backup: BackupFile, present: list[Image] | None, progress: Progress
 ) -> list[Image]:
     """Return the entries to merge with a backup's. `present` is None if there is no readable game data."""
+    from partition.interface.ledger import CLOSURE_KINDS
+
     if present is None:
         return attached_ledger(backup.path) or _ledger_of_own_backups(config, backup.path, progress)
     if backup.name != config.cluster.name:  # the present data is that of another game
-        return attached_ledger(backup.path)
+        present = [image for image in present if image.kind in CLOSURE_KINDS]
     return [*attached_ledger(backup.path), *present]
 
 

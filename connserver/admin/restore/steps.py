@@ -50,7 +50,10 @@ CHECK, STOP, SAVE, LOAD, START = range(1, len(STEPS) + 1)
 SERVED_TIMEOUT_S: Final = 600
 REPORT_INTERVAL_S: Final = 30
 POLL_INTERVAL_S: Final = 0.3
-SUPERSEDED: Final = "another restore has taken over; see `cs-cluster status`, and restore again if needed"
+SUPERSEDED: Final = (
+    "another restore, a reset or a restart has cancelled this restore; see `cs-cluster status`, and restore "
+    "again if needed"
+)
 
 
 def run_step(config: ClusterConfig, work: Work, *arguments: object, progress: Progress) -> None:

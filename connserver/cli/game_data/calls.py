@@ -142,14 +142,14 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
     if parked.calls:
         hint = (
             "`cs-cluster logs --incident N` shows the error; `cs-cluster parked retry CALL` runs a call again"
-            + (", and so does a reload" if len(calls) > len(payments) else "")
         )
         echo(as_typed(hint))
     if payments:
-        echo(as_typed("no reload retries a payment; `cs-cluster ledger assign` gives one to another player"))
+        echo(as_typed("`cs-cluster ledger assign` gives a payment to another player"))
     if any(call.needs_decision for call in calls):
         echo(as_typed("`cs-cluster parked retry --all` skips the requests whose key was used by another one"))
     if len(calls) > len(payments):
+        echo("a reload also retries the parked calls that are not payments")
         echo("later calls overtake a parked one, so check whether it would overwrite newer values")
     if parked.discarded:
         _print_discarded(parked.discarded)

@@ -60,7 +60,8 @@ from partition.kernel.stops import Closure, StoredStops
 from partition.kernel.system_objects import records_in
 from partition.messages.operations import Refusal
 
-MERGED_KINDS: Final = (*KINDS, StoredSecrets.KIND, *REPLAY_KINDS, StoredStops.KIND, StoredHold.KIND)
+CLOSURE_KINDS: Final = (StoredStops.KIND, StoredHold.KIND)
+MERGED_KINDS: Final = (*KINDS, StoredSecrets.KIND, *REPLAY_KINDS, *CLOSURE_KINDS)
 """The objects that a `Merge` needs."""
 
 _MOST_ADVANCED_FIRST: Final = ("applied", "running", "pending", "failed", "dismissed", "moved")
