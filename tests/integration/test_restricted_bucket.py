@@ -1,69 +1,127 @@
-"""Uploads with the real rclone, and a key that can use one S3 bucket but create none."""
+"""Off-site copies with the real rclone and a real S3 server: narrow keys, locks, quotas and mistakes."""
 
 from __future__ import annotations
 
-import shutil
-from hashlib import md5
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
-from threading import Thread
-from urllib.parse import urlsplit
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
-from connserver.admin.backup.remote_copy import RemoteCopy
-from connserver.config import BackupConfig
+from connserver.admin.backup.listing import list_backups
+from connserver.admin.backup.repository import open_repository
+from connserver.admin.restore.source import Selection, fetch
+from connserver.errors import ClusterError
+from tests.support.minio import SECRET, running_minio
+from tests.support.offsite_job import OffsiteJob
 
-pytestmark = [pytest.mark.integration, pytest.mark.skipif(not shutil.which("rclone"), reason="needs rclone")]
+pytestmark = pytest.mark.integration
 
-REMOTE = """
-[offsite]
-type = s3
-provider = Other
-env_auth = false
-access_key_id = test
-secret_access_key = test
-region = us-east-1
-endpoint = http://127.0.0.1:{port}
-"""
-
-
-class EmptyBucket(BaseHTTPRequestHandler):
-    def do_HEAD(self) -> None:
-        self._reply(404)
-
-    def do_GET(self) -> None:
-        self._reply(200, b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>")
-
-    def do_PUT(self) -> None:
-        data = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        path = urlsplit(self.path).path
-        if path == "/bucket":
-            self._reply(403, b"<Error><Code>AccessDenied</Code></Error>")
-            return
-        self.server.uploads[path] = data
-        self._reply(200, etag=md5(data, usedforsecurity=False).hexdigest())
-
-    def _reply(self, status: int, body: bytes = b"", etag: str = "") -> None:
-        self.send_response(status)
-        self.send_header("Content-Length", str(len(body)))
-        self.send_header("ETag", f'"{etag}"')
-        self.end_headers()
-        self.wfile.write(body)
+KEYS = {
+    "one-bucket": ("shared", "", ("Get", "Put", "Delete")),
+    "one-prefix": ("shared", "mine/", ("Get", "Put", "Delete")),
+    "no-delete": ("locked", "mine/", ("Get", "Put")),
+    "no-read": ("shared", "", ("Put", "Delete")),
+}
+CRYPTS = {
+    "locked": ("no-delete:locked/mine", "standard", "A"),
+    "unreadable": ("no-read:shared/unreadable", "off", "A"),
+    "names": ("root:sealed/names", "standard", "A"),
+    "names-wrong": ("root:sealed/names", "standard", "B"),
+    "contents": ("root:sealed/contents", "off", "A"),
+    "contents-wrong": ("root:sealed/contents", "off", "B"),
+}
 
 
-def test_a_key_for_one_bucket_can_upload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    with running_minio(tmp_path_factory.mktemp("minio")) as server:
+        server.mc("mb", "test/shared", "test/sealed", "test/small", "test/games")
+        server.mc("mb", "--with-lock", "test/locked")
+        server.mc("retention", "set", "--default", "compliance", "1d", "test/locked")
+        for name, rights in KEYS.items():
+            server.add_key(name, *rights)
+        yield server
+
+
+@pytest.fixture
+def new_job(minio, tmp_path, monkeypatch):
     monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    (tmp_path / "first.backup").write_bytes(b"gold")
-    secret = tmp_path / "rclone.secret"
-    remote = RemoteCopy(BackupConfig(copy_to="offsite:bucket/game", rclone_config_file=secret), tmp_path)
-    with ThreadingHTTPServer(("127.0.0.1", 0), EmptyBucket) as server:
-        server.uploads = {}
-        secret.write_text(REMOTE.format(port=server.server_port))
-        Thread(target=server.serve_forever).start()
-        try:
-            remote.upload(["first.backup"], tmp_path)
-        finally:
-            server.shutdown()
-    assert server.uploads == {"/bucket/game/first.backup": b"gold"}
+    sections = [minio.remote(key) for key in ("root", "revoked", *KEYS)]
+    for name, (remote, names, letter) in CRYPTS.items():
+        sections.append(
+            f"[{name}]\ntype = crypt\nremote = {remote}\nfilename_encryption = {names}\n"
+            f"password = {letter * 32}\n"
+        )
+    file = tmp_path / "rclone.secret"
+    file.write_text("".join(sections))
+    return lambda copy_to, **settings: OffsiteJob(
+        tmp_path, monkeypatch, copy_to=copy_to, rclone_config_file=file, keep=1, **settings
+    )
+
+
+def copies(job):
+    return open_repository(job.config.backup.copy_to, job.config).catalog().names
+
+
+def restore_error(job, source):
+    with pytest.raises(ClusterError) as raised:
+        fetch(Selection(source), job.config, job.local / "moment", Mock())
+    assert SECRET not in str(raised.value)
+    return str(raised.value)
+
+
+@pytest.mark.parametrize("copy_to", ["one-bucket:shared/game", "one-prefix:shared/mine"])
+def test_a_narrow_key_uploads_and_downloads(new_job, tmp_path, copy_to):
+    job = new_job(copy_to)
+    assert not job.run()
+    step = job.queue_step()
+    with closing(job.offsite):
+        job.offsite.send_steps()
+    assert copies(job) == job.model.names
+    assert (open_repository(copy_to, job.config).fetch([step], tmp_path / "back", Mock()) / step).exists()
+
+
+def test_a_bucket_that_forbids_deletion_raises_no_alert(new_job):
+    job = new_job("locked:", continuous=False)
+    assert not job.run() and not job.next_day().run()
+    assert len(copies(job)) == 2
+    problem = job.backups.progress().expiry_problem
+    assert "cannot be deleted" in problem and "access is denied" in problem
+
+
+def test_copies_that_cannot_be_read_do_not_count_as_damaged(new_job):
+    assert "The copies at unreadable: cannot be verified" in new_job("unreadable:").run()
+
+
+def test_a_full_bucket_keeps_its_last_backup_until_the_next_one_fits(new_job, minio):
+    job = new_job("root:small/game", continuous=False)
+    job.run()
+    first, second = job.next_day().model.catalog().fulls
+    minio.mc("quota", "set", "test/small", "--size=1KB")
+    assert "the remote is full" in job.run() and copies(job) == {first.name}
+    minio.mc("quota", "clear", "test/small")
+    assert not job.run(60) and copies(job) == {second.name}
+
+
+def test_a_wrong_key_bucket_or_folder_is_named(new_job):
+    job = new_job("root:games/vale", continuous=False)
+    job.run()
+    assert "key is wrong" in restore_error(job, "revoked:games/vale")
+    assert "key is wrong" in new_job("revoked:games/vale").run()
+    assert "check the bucket" in new_job("one-bucket:typo/vale").run()
+    assert "root:typo does not exist" in restore_error(job, "root:typo/vale")
+    assert restore_error(job, "root:games/typo").endswith("has some: root:games/vale")
+    assert list_backups("root:games", job.config).problem.endswith("has some: root:games/vale")
+
+
+@pytest.mark.parametrize("remote", ["names", "contents"])
+def test_a_wrong_password_is_named(new_job, remote):
+    job = new_job(f"{remote}:game")
+    assert not job.run()
+    assert "password is wrong" in restore_error(job, f"{remote}-wrong:game")
+    if remote == "contents":
+        assert "password is wrong" in new_job("contents-wrong:game").run()
+    else:
+        assert restore_error(job, "names:typo").endswith("has some: names:game")
+    assert list_backups(f"{remote}:game", job.config).periods

@@ -25,6 +25,7 @@ const Ages = ({ ages }) => html`
       : html`<p>Off-site: <strong>none</strong>, because <code>copy_to</code> is not set</p>`}
     ${ages.offsite_age_s !== null && !ages.is_offsite_continuous && html`
       <p class="hint">Only full backups go off-site. For every change, set <code>copy_mode = "continuous"</code>.</p>`}
+    ${ages.expiry_problem && html`<p class="hint">${ages.expiry_problem}</p>`}
   </section>`;
 
 const Command = ({ text }) => {

@@ -154,6 +154,10 @@ def test_the_age_of_the_newest_saved_data_is_shown(print_status: PrintStatus, is
     assert any("copy_mode" in line for line in lines) != is_continuous
 
 
+def test_refused_deletions_are_shown(print_status: PrintStatus) -> None:
+    assert "is locked" in " ".join(print_status(backups=BackupAges(expiry_problem="The bucket is locked.")))
+
+
 def test_an_outage_comes_first_and_does_not_deny_the_backups(print_status: PrintStatus) -> None:
     lost = group_status(0, state="unavailable", needs_recovery=True)
     lines = print_status(groups=[lost], processes=[process_status("backup", role="backup", state="starting")])

@@ -366,6 +366,8 @@ def test_the_ages_of_backups_are_the_best_of_all_machines(mesh: Mesh) -> None:
     def report(node: str, local_s: int, offsite_s: int, role: str = "backup") -> None:
         job = ProcessRecord(node, role, role, 50, "ready", 0, "", "")
         progress = {"local_until": start - local_s, "offsite_until": start - offsite_s, "has_remote": True}
+        if node == "n2":
+            progress["expiry_problem"] = "locked"
         mesh.local(node, b"supervisor:9", ProcessTable(node, [job], {"usage": {"backup": progress}}))
 
     assert mesh.result("n3", "status")["backups"] is None
@@ -375,5 +377,6 @@ def test_the_ages_of_backups_are_the_best_of_all_machines(mesh: Mesh) -> None:
     mesh.run(1.5)
     ages = mesh.result("n3", "status")["backups"]
     assert ages["offsite_age_s"] - ages["local_age_s"] == pytest.approx(200)
+    assert ages["expiry_problem"] == "locked"
     samples = backup_samples(mesh.hosts["n3"].machine.admin_answers.cluster, start)
     assert [sample[1:] for sample in samples] == [(("local",), 100), (("offsite",), 300)]
