@@ -112,7 +112,7 @@ def test_a_wrong_key_bucket_or_folder_is_named(new_job):
     assert "check the bucket" in new_job("one-bucket:typo/vale").run()
     assert "root:typo does not exist" in restore_error(job, "root:typo/vale")
     assert restore_error(job, "root:games/typo").endswith("has some: root:games/vale")
-    assert list_backups("root:games", job.config).problem.endswith("has some: root:games/vale")
+    assert list_backups("root:games", job.config).problems[0].endswith("has some: root:games/vale")
 
 
 @pytest.mark.parametrize("remote", ["names", "contents"])

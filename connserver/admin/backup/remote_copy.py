@@ -122,9 +122,12 @@ class RemoteCopy:
 
     def check_password(self, names: Collection[str]) -> None:
         """Read the first byte of these files, and raise if a `crypt` remote can decrypt none of them."""
-        if not names:
+        try:
+            result = self._run(
+                "cat", "--head=1", paths=[self.location], names=names, timeout_s=SEARCH_TIMEOUT_S
+            )
+        except subprocess.TimeoutExpired:
             return
-        result = self._run("cat", "--head=1", paths=[self.location], names=names)
         if not result.stdout and is_undecryptable(result.stderr, ": Failed to "):
             doubt = "its backup is damaged, or " if len(names) == 1 else ""
             raise ClusterError(f"{self.location} cannot be decrypted: {doubt}{WRONG_PASSWORD}")

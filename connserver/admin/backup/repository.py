@@ -44,14 +44,15 @@ class Repository:
             )
         return Catalog((entry for entry in entries if entry.cluster == cluster), self.location)
 
-    def find_problem(self, catalog: Catalog) -> str:
-        """Say why this place's catalog has no backups, or return "". Raises if the password is wrong."""
-        if catalog.fulls:
-            if self._remote is not None:
-                # The password may have been changed, and then still opens the oldest or the newest files.
-                samples = (catalog.fulls[0], catalog.fulls[-1], *catalog.bases[-1:])
-                self._remote.check_password({entry.name for entry in samples})
-            return ""
+    def check_password(self, catalog: Catalog) -> None:
+        """Raise if the backups can be listed, but not decrypted."""
+        if self._remote is not None and catalog.fulls:
+            # The password may have been changed, and then still opens the oldest or the newest files.
+            samples = (catalog.fulls[0], catalog.fulls[-1], *catalog.bases[-1:])
+            self._remote.check_password({entry.name for entry in samples})
+
+    def explain_absence(self) -> str:
+        """Say that this place has no backups, with the cause and the remedy."""
         if self._remote is not None:
             advice = self._remote.explain_absence()
         else:

@@ -18,7 +18,7 @@ OPTIONAL_LISTING_S: Final = 30
 
 
 class Sources:
-    """`catalog` has the files of all `listings`. `problems` describes the places that cannot be listed."""
+    """`catalog` has the files of all `listings`. `problems` describes the places that are of no use."""
 
     def __init__(self, sources: list[str], config: ClusterConfig | None, show: Callable[[str], None]) -> None:
         self.listings: dict[Repository, Catalog] = {}
@@ -29,9 +29,11 @@ class Sources:
             try:
                 repository = open_repository(source, config, show)
                 show(f"listing {repository.location}")
-                self.listings[repository] = repository.catalog(
-                    config.cluster.name if config else "", timeout_s
-                )
+                listing = repository.catalog(config.cluster.name if config else "", timeout_s)
+                repository.check_password(listing)
+                self.listings[repository] = listing
+                if source and not (listing.fulls or has_backups):
+                    self.problems.append(repository.explain_absence())
             except ConnServerError as error:
                 if len(sources) == 1:
                     raise

@@ -47,6 +47,7 @@ def verify_repository(
     damaged: dict[str, str] = {}
     files = 0
     size = 0
+    repository.check_password(catalog)
     for batch in _batches(catalog):
         with TemporaryDirectory() as scratch:
             folder = repository.fetch([entry.name for entry in batch], Path(scratch), progress.show)
@@ -65,6 +66,8 @@ def verify_repository(
     newest = None
     if intact.moments:
         newest = _read_newest(repository, intact, progress)
+    elif repository.is_remote and not catalog.fulls:
+        problems.append(repository.explain_absence())
     else:
         problems.append(f"{repository.location} has no complete backup")
     progress.show("")

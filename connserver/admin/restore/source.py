@@ -92,6 +92,8 @@ def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progre
     """Write the backup that is selected in `selection.source` to `file`."""
     if (single := selection.single_file()) is None:
         sources = Sources([selection.source], config, progress.show)
+        if sources.problems:
+            raise ClusterError(sources.problems[0])
         fetched = _assemble(sources, selection, config, file, progress)
         with suppress(ClusterError):  # the game data can be restored despite damaged attachments
             if origin := read_origin(file):

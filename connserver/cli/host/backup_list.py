@@ -45,11 +45,11 @@ def print_backups(
     if as_json:
         print_json(points)
         return
+    if points.problems and is_repository(source):
+        echo(f"{points.problems[0]}.")
+        return
     for problem in points.problems:
         echo(f"Warning: {problem}.", err=True)
-    if not points.periods and is_repository(source):
-        echo(f"{points.location} has no backups; check that path, and `copy_to` under [backup].")
-        return
     if not points.periods:
         echo(f"{points.location} has no backups yet. They are written if every_hours is set under [backup].")
         return

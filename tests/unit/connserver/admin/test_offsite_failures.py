@@ -37,8 +37,8 @@ class Bucket:
     def catalog(self):
         return Catalog.of(self.files, "game")
 
-    def list_sizes(self):
-        return {name: len(data) for name, data in self.files.items()}
+    def list_sizes(self, folder=""):
+        return {name: len(data) for name, data in self.files.items() if name.startswith(folder)}
 
     def has_checksums(self):
         return False

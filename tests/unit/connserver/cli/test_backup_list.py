@@ -98,6 +98,9 @@ def test_a_file_that_was_meant_as_something_else_gets_a_warning():
 def test_a_source_without_backups_may_be_mistyped():
     Path("empty").mkdir()
     assert "check that path" in run("list", "empty")
+    Path("empty/vale").mkdir()
+    Path("empty/vale/game-20260101T000000Z-n1-0123abcd.backup").touch()
+    assert f"has some: {Path('empty/vale').absolute()}" in run("list", "empty")
 
 
 @pytest.mark.parametrize(
