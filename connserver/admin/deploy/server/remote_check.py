@@ -38,7 +38,9 @@ def remote_problem(config: ClusterConfig) -> str:
         environment = psutil.Process(holder(locations.cluster_dir / LOCK_FILE).pid).environ()
     command = ["/usr/bin/timeout", str(TIMEOUT_S), sys.executable, "-P", "-m", __name__, str(config.file)]
     with acting_as(locations.owner):
-        result = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, check=False)
+        result = subprocess.run(
+            command, env=environment, stderr=subprocess.PIPE, encoding="utf-8", check=False
+        )
     if not result.returncode:
         return ""
     reason = result.stderr.strip() or f"no answer within {TIMEOUT_S} s; check the remote and the firewall"
