@@ -9,6 +9,7 @@ import pytest
 
 from connserver.admin.backup.listing import list_backups
 from connserver.admin.backup.repository import open_repository
+from connserver.admin.deploy.server import remote_check
 from connserver.admin.restore.source import Selection, fetch
 from connserver.errors import ClusterError
 from tests.support.minio import SECRET, running_minio
@@ -80,6 +81,18 @@ def test_a_narrow_key_uploads_and_downloads(new_job, tmp_path, copy_to):
         job.offsite.send_steps()
     assert copies(job) == job.model.names
     assert (open_repository(copy_to, job.config).fetch([step], tmp_path / "back", Mock()) / step).exists()
+
+
+@pytest.mark.parametrize("copy_to", ["one-bucket:shared/new", "one-prefix:shared/mine/new", "locked:new"])
+def test_deploy_accepts_narrow_keys_and_locks(new_job, capsys, copy_to):
+    remote_check.main(new_job(copy_to).config)
+    assert not capsys.readouterr().out
+
+
+def test_deploy_says_that_a_remote_in_use_gets_only_full_backups(new_job, capsys):
+    new_job("root:shared/daily", copy_mode="scheduled").run()
+    remote_check.main(new_job("root:shared/daily").config)
+    assert 'set copy_mode = "continuous"' in capsys.readouterr().out
 
 
 def test_a_bucket_that_forbids_deletion_raises_no_alert(new_job):
