@@ -131,7 +131,8 @@ class OffsiteCopy:
         if not self.is_uploader:
             self._upload_claims()
             return
-        self._watch(now)
+        with suppress(ClusterError):  # this is no failed upload, and the hourly listing reports an outage
+            self._watch(now)
         self._is_full = False
         try:
             self._upload_missing(now)
