@@ -68,7 +68,9 @@ class Hold:
 
     def refusal(self) -> ClientError | None:
         """Return the error for players, if there is a hold."""
-        return self.closure and ClientError("refused", self.closure.notice, code="maintenance")
+        if self.closure is None:
+            return None
+        return ClientError("refused", self.closure.notice, code="maintenance")
 
     def write_fields(self) -> bool:
         """Write the fields into this group's states, and return whether none has to wait."""
