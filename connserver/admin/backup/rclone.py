@@ -1,4 +1,7 @@
-"""Chooses the rclone to run: the owner's, else the pinned download, else an outdated one."""
+"""Chooses the rclone to run: the owner's, else the pinned download, else an outdated one.
+
+Also prepares its environment.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,14 @@ FALLBACK_TIMEOUT_S: Final = 5.0
 RETRY_S: Final = 86_400.0
 """A machine with an outdated rclone may be offline, so it gives up a download early and rarely repeats it."""
 INSTALL_RCLONE: Final = "put a current rclone from https://rclone.org/ on the PATH"
+_OUTPUT_VARIABLES: Final = "LOG.*|USE_JSON_LOG|SYSLOG|VERBOSE|QUIET|DUMP.*|PROGRESS|INTERACTIVE|RC(_.*)?"
+_SELECTION_VARIABLES: Final = (
+    "(METADATA_)?(EXCLUDE|INCLUDE|FILTER).*|FILES_FROM.*|(MIN|MAX)_(AGE|SIZE|DEPTH)|DRY_RUN|UPDATE|"
+    "IGNORE_(EXISTING|SIZE)|SIZE_ONLY|BACKUP_DIR|SUFFIX"
+)
+_IGNORED_VARIABLES: Final = re.compile(
+    f"RCLONE_({_OUTPUT_VARIABLES}|{_SELECTION_VARIABLES})|JOURNAL_STREAM|NOTIFY_SOCKET"
+)
 
 
 def find_rclone(
@@ -57,6 +68,14 @@ def find_rclone(
         return installed
     problem = problem or f"this account cannot run the one in {target}"
     raise ClusterError(f"rclone cannot be fetched from conda-forge ({problem}); {INSTALL_RCLONE}")
+
+
+def rclone_environment() -> dict[str, str]:
+    """Return the environment without the variables that change rclone's output, or make it skip files.
+
+    An owner may have set them for other uses of rclone. Those for remotes, proxies and limits stay.
+    """
+    return {name: value for name, value in os.environ.items() if not _IGNORED_VARIABLES.fullmatch(name)}
 
 
 @functools.cache

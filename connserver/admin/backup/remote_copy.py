@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from connserver.admin.backup.names import FOLDER_SUFFIX
-from connserver.admin.backup.rclone import find_rclone
+from connserver.admin.backup.rclone import find_rclone, rclone_environment
 from connserver.admin.backup.remote_errors import (
     WRONG_PASSWORD,
     is_undecryptable,
@@ -200,6 +200,7 @@ class RemoteCopy:
                 [*command, "--", *paths],
                 input="".join(f"{name}\n" for name in names),
                 cwd=self.working_directory,
+                env=rclone_environment(),
                 capture_output=True,
                 encoding="utf-8",
                 errors="replace",

@@ -91,6 +91,8 @@ class OffsiteCopy:
         """The names of the latest new files. They stay here after their upload, until pushed out."""
         self._copies: set[str] = set()
         """The names of the files that the remote is believed to have intact."""
+        self._has_gap = False
+        """Whether the remote has steps beyond its newest moment, which a missing file would connect."""
 
     def enqueue(self, names: Iterable[str]) -> None:
         """Leave new files for `send_steps`."""
@@ -347,11 +349,14 @@ class OffsiteCopy:
             match [parse_name(name) for name in names]:
                 case []:
                     pass
-                case [Increment() as step] if (step.chain, step.first) == self.newest[1]:
+                case [Increment() as step] if self._continues_newest(step):
                     # The usual case needs no search through thousands of files.
                     self.newest = step.time, Position(step.chain, step.last)
                 case _:
                     self._find_newest()
+
+    def _continues_newest(self, step: Increment) -> bool:
+        return (step.chain, step.first) == self.newest[1] and not self._has_gap
 
     def _remove_copies(self, names: Collection[str]) -> None:
         with self._lock:
@@ -366,6 +371,7 @@ class OffsiteCopy:
             self.newest = newest.time, newest.position
         else:
             self.newest = 0.0, None
+        self._has_gap = any(step.time > self.newest[0] for step in catalog.increments)
 
 
 def _report_lost(names: Collection[str]) -> None:

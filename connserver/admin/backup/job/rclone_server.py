@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import re
 import secrets
 import subprocess
@@ -21,6 +20,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import IO, Final
 
+from connserver.admin.backup.rclone import rclone_environment
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import rclone_error
 from connserver.storage.account import death_signal_program
@@ -77,7 +77,7 @@ class RcloneServer:
             command = [setpriv, "--pdeathsig=KILL", "--", *command]
         self._process = subprocess.Popen(
             command,
-            env={**_without_log_options(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
+            env={**rclone_environment(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
             cwd=self._remote.working_directory,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -112,12 +112,6 @@ class RcloneServer:
                 return str(json.load(response).get("error") or response.status)
         except (OSError, HTTPException, ValueError) as error:
             return repr(error)
-
-
-def _without_log_options() -> dict[str, str]:
-    """The environment without what would hide the log line with the port, or change the server."""
-    prefixes = ("RCLONE_LOG", "RCLONE_QUIET", "RCLONE_SYSLOG", "RCLONE_RC", "JOURNAL_STREAM", "NOTIFY_SOCKET")
-    return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
 
 
 def _discard(log: IO[str]) -> None:

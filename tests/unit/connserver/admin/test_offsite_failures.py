@@ -175,6 +175,17 @@ def test_a_step_whose_answer_was_lost_need_not_be_overwritten(new_job, bucket):
     assert following in bucket.files
 
 
+def test_a_lost_step_that_is_uploaded_again_connects_the_later_ones(new_job, bucket):
+    job = new_job()
+    _, lost, _ = (job.queue_step() for _ in range(3))
+    job.offsite.send_steps()
+    del bucket.files[lost]
+    job.backups.retry()
+    job.run()
+    job.offsite.send_steps()
+    assert job.offsite.newest[0] == job.model.now
+
+
 @pytest.mark.parametrize(("locked", "attempted"), [(1, 2_000), (2_000, MAX_REFUSED_DELETIONS)])
 def test_deletion_passes_a_locked_file_but_stops_in_a_locked_bucket(tmp_path, locked, attempted):
     tried = set()

@@ -19,7 +19,7 @@ from connserver.admin.deploy.server.remote_check import remote_problem
 from connserver.admin.host.checks import stored_state
 from connserver.cli.host.upgrade import next_step
 from connserver.cluster.feature_levels import KNOWN, OLDEST
-from connserver.config import Locations, load_cluster
+from connserver.config import BackupConfig, Locations, load_cluster
 from connserver.errors import ClusterError
 from connserver.storage.downloads import RCLONE, Download
 
@@ -87,6 +87,17 @@ def test_a_service_downloads_into_its_state(config, fetch, monkeypatch):
     monkeypatch.setattr(rclone, "is_writable", lambda folder: False)
     state = Locations(config).cluster_dir
     assert Path(find_rclone(config)).is_relative_to(state)
+
+
+def test_variables_for_other_uses_of_rclone_hide_no_backups(tmp_path, monkeypatch):
+    ignored = ("RCLONE_VERBOSE", "RCLONE_LOG_LEVEL", "RCLONE_MAX_AGE", "RCLONE_EXCLUDE", "RCLONE_DRY_RUN")
+    obeyed = ("RCLONE_CONFIG_OFFSITE_TYPE", "RCLONE_BWLIMIT", "RCLONE_S3_ENDPOINT", "HTTPS_PROXY")
+    for name in (*ignored, *obeyed):
+        monkeypatch.setenv(name, "1")
+    run = Mock(return_value=Mock(returncode=0, stdout=""))
+    monkeypatch.setattr("subprocess.run", run)
+    RemoteCopy(BackupConfig(copy_to="offsite:"), tmp_path, lambda: "rclone").list_sizes()
+    assert run.call_args.kwargs["env"].keys() & {*ignored, *obeyed} == set(obeyed)
 
 
 def test_a_bucket_that_forbids_deletion_passes():
