@@ -14,11 +14,15 @@ from gossip.operations.step import Observation, Step
 
 
 def worker_steps(seen: Observation) -> Iterator[Step]:
-    """Yield the operations of each group's primary."""
+    """Yield the operations of each group's primary. One that several groups report appears once."""
+    steps: dict[tuple[str, str], Step] = {}
     for route in seen.routes:
         worker = seen.cluster.worker(route.node, route.group)
-        if worker is not None:
-            yield from map(Step, worker.operations)
+        if worker is None:
+            continue
+        for operation in worker.operations:
+            steps.setdefault((operation.kind, operation.subject), Step(operation))
+    yield from steps.values()
 
 
 def task_steps(seen: Observation) -> Iterator[Step]:

@@ -26,6 +26,14 @@ MAX_DAMAGED_OBJECTS = 16
 MAX_PROBLEM_CHARS = 400
 JOBS_LATE_S = 60
 TIMERS_LATE_S = 10
+HOLD = OperationRecord(
+    kind="hold",
+    subject="after a restore",
+    step=1,
+    steps=1,
+    text="the game stays closed to all but staff",
+    problem="the game's own gate is missing or open; deploy it, or open with `cs-cluster user limit off`",
+)
 
 
 def report(
@@ -139,6 +147,8 @@ def _operations(group: Group) -> list[OperationRecord]:
     if group.group == 0 and (replay := group.replayer.progress) is not None:
         text = f"applying {counted(replay.total, 'later fact')} again, before players can log in"
         operations.append(OperationRecord("replay", "the ledger", 1, 1, text))
+    if group.core.hold.closure is not None and not group.session_services.gate.is_restoring:
+        operations.append(HOLD)
     return operations
 
 

@@ -24,4 +24,5 @@ def occupancy(admin: Admin) -> Occupancy:
         limit=groups[0].limit,
         players=sum(group.players for group in groups),
         waiting=sum(group.waiting for group in groups),
+        is_held=any(group.is_held for group in groups),
     )

@@ -6,7 +6,7 @@ import click
 
 from connserver.admin.players.player_limit import limit_players, occupancy
 from connserver.cli.find import admin
-from connserver.cli.output import echo, json_option, print_json
+from connserver.cli.output import as_typed, echo, json_option, print_json
 from connserver.cluster.admin_api.players import LARGEST_PLAYER_LIMIT
 from connserver.util.quantities import counted
 
@@ -52,6 +52,12 @@ def limit_command(context: click.Context, limit: int | None, as_json: bool) -> N
     if limit is None:
         echo(_describe(game.limit))
     echo(f"{counted(game.players, 'player')} online, {game.waiting:,} waiting.")
+    if game.is_held and limit != 0:  # `off` may not have reached all groups yet
+        echo(
+            as_typed(
+                "A restore keeps the game closed to all but staff. `cs-cluster user limit off` opens it."
+            )
+        )
 
 
 def _describe(limit: int) -> str:

@@ -177,12 +177,14 @@ class KickUser(Request[SessionsEnded]):
     oid: Oid
 
 
-class Occupancy(AdminRecord):
+class Occupancy(AdminRecord, omit_defaults=True):
     """The limit on online players, or 0, and one group's players and waiting logins."""
 
     limit: int
     players: int
     waiting: int
+    is_held: bool = False
+    """Whether a restore keeps the game closed in place of its own gate."""
 
 
 class GetOccupancy(Request[Occupancy]):

@@ -20,7 +20,12 @@ def _limit_players(request: LimitPlayers, group: Group, now: float) -> Empty:
 
 def _get_occupancy(request: GetOccupancy, group: Group, now: float) -> Occupancy:
     own = group.session_services.player_limit
-    return Occupancy(limit=own.limit, players=group.sessions.players, waiting=len(own.line.waiters))
+    return Occupancy(
+        limit=own.limit,
+        players=group.sessions.players,
+        waiting=len(own.line.waiters),
+        is_held=group.core.hold.closure is not None,
+    )
 
 
 HANDLERS: Final[tuple[Handler[[Group, float]], ...]] = (

@@ -6,7 +6,7 @@ import pytest
 
 from connserver import Context, GameState, Object, Plugin, Refused, shared
 from connserver.admin.backup.replay_plan import ReplayPlan, describe_replay
-from connserver.admin.players.player_limit import limit_players
+from connserver.admin.players.player_limit import limit_players, occupancy
 from connserver.cluster.admin_api.ledger import GetReplayStatus
 from connserver.cluster.messages import Image
 from connserver.protocol.records import pack_record
@@ -14,6 +14,7 @@ from connserver.testing import TestWorld
 from partition.features.ledger.entries import Entry
 from partition.interface.ledger import MERGED_KINDS, Merge
 from partition.kernel.stops import STOPS_LOCAL, StoredStops
+from partition.process.report import HOLD, _operations
 from tests.support.operator import operator
 from tests.unit.partition.features.ledger.game import Shop
 
@@ -123,6 +124,16 @@ def test_without_a_gate_only_staff_get_in_until_the_limit_is_switched_off() -> N
     world.advance(1)
     world.restart(1)
     assert answers(world) == OPEN
+
+
+def test_a_hold_is_reported_until_it_ends() -> None:
+    world = restored_without_gate()
+    assert occupancy(operator(world)).is_held
+    assert all(HOLD in _operations(group) for group in world._cluster.groups)
+    limit_players(operator(world), 0)
+    world.advance(1)
+    assert not occupancy(operator(world)).is_held
+    assert not any(map(_operations, world._cluster.groups))
 
 
 def test_a_gate_that_is_deployed_after_the_restore_takes_over() -> None:
