@@ -248,17 +248,23 @@ def _refuse_variables() -> None:
 # --- the account --------------------------------------------------------------------------------
 
 
+def ensure_account(name: str) -> system.UserAccount:
+    """Return an account, after creating it if it is missing. Raises ClusterError."""
+    from connserver.storage.account import create_account
+
+    problem = "" if system.find_account(name) else create_account(name)
+    if (account := system.find_account(name)) is None:
+        raise ClusterError(f"the account {name} cannot be created: {problem}")
+    return account
+
+
 def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None] = ignore) -> None:
     """Create the account if it is missing, and make it the owner of the cluster's state and secrets.
 
     Raises ClusterError if the account cannot run the program or read the configuration, or if the cluster is
     running.
     """
-    from connserver.storage.account import create_account
-
-    problem = "" if system.find_account(name) else create_account(name)
-    if (account := system.find_account(name)) is None:
-        raise ClusterError(f"the account {name} cannot be created: {problem}")
+    account = ensure_account(name)
     hand_over_secrets(config, owner := Owner(account.uid, account.gid), say)
     require_access(existing_secrets(config), owner)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]

@@ -11,7 +11,7 @@ from connserver.admin.deploy.backup_source import RestoreRequest
 from connserver.admin.deploy.layout import BACKUP, RESTORE_ORDER, RESTORE_REQUEST, SETTINGS
 from connserver.admin.deploy.server.commands import IndentedProgress
 from connserver.admin.deploy.server.game_directory import GameDirectory
-from connserver.admin.host.service import ACCOUNT, prepare_account
+from connserver.admin.host.service import ACCOUNT, ensure_account, give_state, prepare_account
 from connserver.admin.restore.journal import CLOSED, Order, read_journal
 from connserver.admin.restore.new_game import has_game_data, load_new_game
 from connserver.admin.restore.planning import plan_restore
@@ -41,6 +41,9 @@ def plan_backup(game: GameDirectory, request: RestoreRequest) -> None:
     """Stage the backup and print the plan, unless a deployment that failed afterwards has loaded it."""
     assert request.fetched is not None
     config = load_cluster(game.staged / SETTINGS)
+    # The plan writes into the state directory, which would otherwise belong to root.
+    account = ensure_account(ACCOUNT)
+    give_state(config.local.state_dir / config.cluster.name, account.uid, account.gid)
     if has_game_data(config):
         _require_restored(config, request)
         print("An earlier attempt has restored the backup")

@@ -26,12 +26,13 @@ from connserver.admin.backup.attachments import append_attachments
 from connserver.admin.backup.extract import extract_backup
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
+from connserver.admin.deploy.backup_source import RestoreRequest
 from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Provenance, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan
 from connserver.admin.deploy.scripts import script
-from connserver.admin.deploy.server import activation, preparation
+from connserver.admin.deploy.server import preparation, restoring
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
@@ -40,6 +41,8 @@ from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.host.checks.production_settings import setting_advice
 from connserver.admin.operations import ignore
+from connserver.admin.restore.fetched import Fetched
+from connserver.admin.restore.source import Selection
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
 from connserver.plugin.requirements import applies
@@ -356,28 +359,34 @@ def test_a_restore_learns_the_libraries_of_versions_that_were_rolled_back(tmp_pa
 
     for name in ("with_cluster_nodes", "service_of", "remove_other_environments", "_complete_environment"):
         monkeypatch.setattr(preparation, name, Mock(return_value=None))
+    monkeypatch.setattr(preparation, "receive_backup", Mock())
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     preparation.prepare(game := Mock(upload=backup.parent, home=tmp_path, record=Record()))
     game.record_requirements.assert_called_once_with(former)
     preparation._complete_environment.assert_called_once()
 
 
-def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monkeypatch):
-    game = Mock(home=tmp_path, upload=tmp_path / "upload", path=write(tmp_path / "game", GAME))
-    monkeypatch.setattr(activation, "prepare_account", Mock())
-    monkeypatch.setattr(activation, "load_cluster", load_for_other_host)
+def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(monkeypatch):
+    def is_skipped(loaded, request):
+        order = Mock(new_from=str(loaded.selection), leave_out=loaded.leave_out, source=loaded.fetched)
+        monkeypatch.setattr(restoring, "read_journal", Mock(return_value=Mock(order=order)))
+        try:
+            restoring._require_restored(Mock(), request)
+        except ClusterError:
+            return False
+        return True
 
-    def loads(content, *, has_data, selection=()):
-        game.manifest.selection = selection
-        monkeypatch.setattr(activation, "is_placed", lambda _: has_data)
-        write(game.upload, {BACKUP: content})
-        activation._restore(game, commands := Mock())
-        return commands.output.called
+    def file(time):
+        return RestoreRequest(Selection("game.backup"), fetched=Fetched("game.backup", time))
 
-    assert loads("a", has_data=False) and not loads("a", has_data=True)
-    assert loads("a", has_data=False) and loads("b", has_data=True)
-    assert loads("c", has_data=False, selection=["offsite:"])
-    assert not loads("d", has_data=True, selection=["offsite:"])
+    def remote(time, at="", leave_out=()):
+        return RestoreRequest(Selection("offsite:", at), leave_out, Fetched("offsite:", time, "0123abcd"))
+
+    assert is_skipped(file(1), file(1))
+    assert not is_skipped(file(1), file(2))
+    assert is_skipped(remote(1), remote(2))
+    assert not is_skipped(remote(1), remote(1, at="2h"))
+    assert not is_skipped(remote(1), remote(1, leave_out=("all",)))
 
 
 def test_the_extracted_settings_of_several_machines_are_restored_on_one(plan, tmp_path):
