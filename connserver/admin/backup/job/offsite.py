@@ -69,6 +69,7 @@ class OffsiteCopy:
         self._choice = UploaderChoice(config)
         self._remote = RemoteCopy(config.backup, config.file.parent, lambda: find_rclone(config))
         self._server = RcloneServer(self._remote)
+        self._config_version = self._remote.config_version
         self._listed_at = 0.0
         self._watched_at = 0.0
         self._is_listing_due = True
@@ -125,6 +126,11 @@ class OffsiteCopy:
 
     def synchronize(self, now: float) -> None:
         """Upload what the remote lacks, or raise. The other stages run anyway, and keep their own errors."""
+        if (version := self._remote.config_version) != self._config_version:
+            # The remote's name may now stand for another bucket or password, which has none of the copies.
+            self._config_version = version
+            self._is_listing_due = True
+            self._audited_hour = None
         if self._is_listing_due or now // HOUR_S != self._listed_at // HOUR_S:
             self._list(now)
         self._choose_uploader(now)

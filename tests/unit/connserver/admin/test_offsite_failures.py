@@ -25,6 +25,7 @@ class Bucket:
         self.quota = inf
         self.forbidden = set()
         self.requests = []
+        self.config_version = 1
 
     def _request(self, verb, name):
         self.requests.append((verb, name))
@@ -184,6 +185,14 @@ def test_a_lost_step_that_is_uploaded_again_connects_the_later_ones(new_job, buc
     job.run()
     job.offsite.send_steps()
     assert job.offsite.newest[0] == job.model.now
+
+
+def test_a_remote_that_is_redefined_gets_the_newest_moment_at_once(new_job, bucket):
+    job = new_job()
+    bucket.files.clear()
+    bucket.config_version += 1
+    assert not job.run()
+    assert bucket.catalog().moment_at(None).time == job.model.now
 
 
 @pytest.mark.parametrize(("locked", "attempted"), [(1, 2_000), (2_000, MAX_REFUSED_DELETIONS)])
