@@ -6,7 +6,8 @@ import click
 
 from connserver.admin.players.player_limit import limit_players, occupancy
 from connserver.cli.find import admin
-from connserver.cli.output import as_typed, echo, json_option, print_json
+from connserver.cli.output import echo, json_option, print_json
+from connserver.cli.screen import as_typed
 from connserver.cluster.admin_api.players import LARGEST_PLAYER_LIMIT
 from connserver.util.quantities import counted
 

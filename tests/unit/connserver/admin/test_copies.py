@@ -11,10 +11,11 @@ import pytest
 from msgspec import structs
 
 from connserver.admin import copies
-from connserver.admin.backup import attachments, restore
+from connserver.admin.backup import attachments
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.copies import copy_notice, enable_detection, is_copy
 from connserver.admin.notifier.process import NotifierJob
+from connserver.admin.restore.switch import remember_origin
 from connserver.cli.host import copies as cli
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.config.developer import Developer, for_developer
@@ -107,7 +108,7 @@ def test_a_servers_restored_data_is_a_copy_until_a_service_runs_it(tmp_path, mon
         server.setattr(attachments.socket, "gethostname", lambda: "the-server")
         server.setattr(attachments, "is_service", lambda config: was_service)
         file = back_up(config)
-    restore.remember_origin(start(config), file)
+    remember_origin(start(config), file)
     assert is_copy(start(config)) == was_service
     assert not is_copy(as_service(config))
 

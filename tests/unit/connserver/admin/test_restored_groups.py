@@ -4,7 +4,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from connserver.admin.backup import restore
+from connserver.admin.restore import first_start
 from connserver.admin.restore.first_start import _try_start_group
 from connserver.cluster.admin_api.recovery import BeginEra
 from connserver.protocol.ids import split_base_op
@@ -25,7 +25,7 @@ def test_split_groups_begin_on_different_nodes(monkeypatch):
     admin = MagicMock()
     call = admin.return_value.__enter__.return_value.call
     call.return_value = Mock(nodes=cluster_status().nodes, routes=[*map(route, range(4))], base=0)
-    monkeypatch.setattr(restore, "Admin", admin)
-    restore._try_start_groups(Mock(), Mock())
+    monkeypatch.setattr(first_start, "Admin", admin)
+    first_start._try_start_groups(Mock(), Mock())
     requests = [each.args[0] for each in call.call_args_list]
     assert [each.node for each in requests if isinstance(each, BeginEra)] == [*NODES, "n1"]
