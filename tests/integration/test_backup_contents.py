@@ -22,6 +22,7 @@ from connserver.admin.backup.stored_plugins import match_folders
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import backup_path, dump_database
 from connserver.admin.operations import ignore
+from connserver.admin.restore.contents import warnings_about
 from connserver.cli.output import TerminalProgress
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.schema import Endpoint, NodeConfig
@@ -224,6 +225,8 @@ def test_damaged_attachments_are_noticed(postgres: str, config: ClusterConfig, t
         with pytest.raises(ClusterError, match="has damaged settings or web files"):
             extract(backup, tmp_path / "copy")
     assert extract(backup, config.file.parent) == [], "a complete directory needs only the world"
+    backup.write_bytes(whole[:-1])
+    assert any("cut off" in warning for warning in warnings_about(Mock(path=backup), config))
 
 
 def test_plugins_are_matched_to_their_folders() -> None:

@@ -86,6 +86,8 @@ def test_a_killed_restore_leaves_either_the_present_or_the_restored_data(game: G
     }.items():
         game.run("down")
         game.sabotage(target, "kill")
+        if target.endswith("close_journal"):
+            assert "has not started since" in game.run("restore", "--before", "restore", "--dry-run")
         game.run("up", "--detach")
         assert game.earn() == gold, target
         game.earn(7 - gold)

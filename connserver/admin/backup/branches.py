@@ -33,7 +33,10 @@ def find_branches(catalog: Catalog, line: Catalog) -> tuple[Branch, ...]:
             times.setdefault(moment.cluster_id, []).append(moment.time)
     if not times or not line.moments:
         return ()
-    others = (Branch(cluster_id, each[0], each[-1]) for cluster_id, each in times.items())
+    # A rival that has restored its own backups has several IDs, of which only the last has its players.
+    ended = {former for cluster_id in times for former in catalog.kept_by(cluster_id).order[:-1]}
+    tips = [cluster_id for cluster_id in times if cluster_id not in ended]
+    others = (Branch(cluster_id, times[cluster_id][0], times[cluster_id][-1]) for cluster_id in tips)
     return line.span(line.moments[-1].cluster_id), *others
 
 

@@ -56,6 +56,8 @@ def rclone_error(verb: str, output: str, *, is_upload: bool = False) -> ClusterE
         return RemoteFull(f"the remote is full; {make_room}. {failure}")
     if is_upload and "SSH_FX_FAILURE" in first:  # OpenSSH has no code for a full disk
         return RemoteFull(f"the remote is probably full; {make_room}. {failure}")
+    if "didn't find section in config file" in first:
+        return ClusterError(f"rclone has no remote of that name; compare it with rclone.secret. {failure}")
     if re.search(_WRONG_KEY, first):
         return ClusterError(f"the remote's key is wrong or revoked; correct it in rclone.secret. {failure}")
     if re.search("NoSuchBucket|CreateBucket", first):

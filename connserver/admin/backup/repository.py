@@ -51,8 +51,13 @@ class Repository:
             samples = (catalog.fulls[0], catalog.fulls[-1], *catalog.bases[-1:])
             self._remote.check_password({entry.name for entry in samples})
 
-    def explain_absence(self) -> str:
-        """Say that this place has no backups, with the cause and the remedy."""
+    def explain_absence(self, catalog: Catalog) -> str:
+        """Say that this place has no full backups, with the cause and the remedy."""
+        if catalog.increments:
+            return (
+                f"{self.location} has steps, but not the full backup that they continue; wait for its "
+                "upload, or put it back if it was deleted"
+            )
         if self._remote is not None:
             advice = self._remote.explain_absence()
         else:

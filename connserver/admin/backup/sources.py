@@ -33,7 +33,7 @@ class Sources:
                 repository.check_password(listing)
                 self.listings[repository] = listing
                 if source and not (listing.fulls or has_backups):
-                    self.problems.append(repository.explain_absence())
+                    self.problems.append(repository.explain_absence(listing))
             except ConnServerError as error:
                 if len(sources) == 1:
                     raise

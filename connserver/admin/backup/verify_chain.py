@@ -67,7 +67,7 @@ def verify_repository(
     if intact.moments:
         newest = _read_newest(repository, intact, progress)
     elif repository.is_remote and not catalog.fulls:
-        problems.append(repository.explain_absence())
+        problems.append(repository.explain_absence(catalog))
     else:
         problems.append(f"{repository.location} has no complete backup")
     progress.show("")
@@ -105,7 +105,7 @@ def missing_files(catalog: Catalog, line: Catalog | None = None) -> Iterator[str
             follows_gap = covered_from == increment.first and covered_from not in starts
             if follows_gap and has_earlier_base:
                 starts.add(covered_from)
-                yield f"an increment is missing: the one that ends at {format_time(covered_from / 1000)}"
+                yield f"a step is missing: the one that ends at {format_time(covered_from / 1000)}"
     line = line or catalog
     if (
         line.increments

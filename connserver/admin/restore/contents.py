@@ -96,9 +96,12 @@ def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:
                 "the ledger begins with `upgrade --finish` of release 0.8.0, so any payments, bans and "
                 "erasures between the backup and that are NOT applied again"
             )
-    with suppress(ClusterError), open_attachments(backup.path) as attachments:
-        if attachments and config.gateway.files and not attachments.are_in(config.gateway.files):
-            yield "the web files differ from the backup's, and stay; check that they suit the old code"
+    try:
+        with open_attachments(backup.path) as attachments:
+            if attachments and config.gateway.files and not attachments.are_in(config.gateway.files):
+                yield "the web files differ from the backup's, and stay; check that they suit the old code"
+    except ClusterError:
+        yield "the backup's time, settings and web files are damaged or cut off; its game data is intact"
 
 
 def require_loadable_code(config: ClusterConfig, staged: Path) -> None:

@@ -20,6 +20,7 @@ from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
 from connserver.admin.restore.contents import Contents, read_contents, warnings_about
 from connserver.admin.restore.fetched import Fetched
+from connserver.admin.restore.first_start import read_marker
 from connserver.admin.restore.journal import (
     TASK_KIND,
     Order,
@@ -248,6 +249,11 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
         yield (
             "the game has stopped before its last changes reached the database, so undoing this restore will "
             "NOT bring them back; to keep them, start the game before you restore it"
+        )
+    if read_marker(folder)[1] is not None and not is_running(config):
+        yield (
+            "the last restore has loaded its backup, but the game has not started since. That is the present "
+            "data, which `--before restore` would undo; to keep it, run `cs-cluster up` instead"
         )
     if groups < current_group_count(config):
         yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group grow` adds more"

@@ -184,6 +184,7 @@ def _check_repository(
 ) -> None:
     """List the problems of the scheduled backups in a directory or remote, and exit with 1 if it has any."""
     from connserver.admin.backup.branches import describe_branches
+    from connserver.admin.backup.listing import survey
     from connserver.admin.backup.repository import open_repository
     from connserver.admin.backup.verify_chain import verify_repository
 
@@ -202,6 +203,10 @@ def _check_repository(
             echo(f"  {problem}")
         for sentence in describe_branches(check.branches):
             echo(sentence)
+        if not (cluster_id or check.branches) and catalog.fulls and not survey(catalog)[0].head:
+            echo(
+                "These backups are of unrelated game data; `cs-cluster backup list` shows their cluster IDs."
+            )
         if check.newest is not None:
             _print_contents("The newest moment that can be restored", check.newest)
     if check.problems:

@@ -30,9 +30,10 @@ def plan_uploads(
     A machine uploads everything that its newest moment needs, because it can verify only its own files. Of
     the earlier history, it uploads only what no other machine has.
     """
-    newest = local.find_moment(now + CLOCK_TOLERANCE_S)
-    if newest is None:
+    if not local.moments:
         return []
+    # Steps are dated by the database. If its clock is ahead of this machine's, all moments are in the future.
+    newest = local.find_moment(now + CLOCK_TOLERANCE_S) or local.moments[-1]
     fulls = _missing_fulls(local, remote, config, is_continuous=is_continuous)
     replaced = [entry.name for entry in local.entries if records_descent(entry)]
     if is_continuous:

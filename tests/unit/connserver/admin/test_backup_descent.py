@@ -101,6 +101,22 @@ def test_a_successor_whose_clock_is_behind_has_the_latest_update_and_uploads():
     assert plan_uploads(local, Catalog.of([old_full], "game"), SHORT, new.now, is_continuous=False)
 
 
+def test_a_machine_whose_clock_is_behind_its_database_uploads():
+    server = Bucket().start().play(1)
+    local = Catalog.of(server.names, "game")
+    plan = plan_uploads(local, Catalog([]), SHORT, server.now - 2 * DAY_S, is_continuous=True)
+    assert set(local.files_of(local.moments[-1])) <= {name for batch in plan for name in batch}
+
+
+def test_a_replaced_server_that_restores_itself_is_one_branch():
+    bucket = Bucket()
+    old = bucket.start().play(1)
+    new = bucket.restore(old.now + 60).play(1)
+    for _ in range(2):
+        old = bucket.restore(old.play(2).now + 1, on=old)
+    assert [each.cluster_id for each in survey(bucket.catalog())[1]] == [new.id, old.id]
+
+
 def test_a_server_that_boots_with_its_clock_set_back_has_gone_on_too():
     bucket = Bucket()
     old = bucket.start().play(1)

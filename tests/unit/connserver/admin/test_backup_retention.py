@@ -118,7 +118,7 @@ def test_a_gap_ends_the_moments_unless_a_merged_increment_bridges_it():
     lost = backups.catalog().increments[4]
     broken = backups.catalog().without({lost.name})
     assert broken.moment_at(None).time == lost.first / 1000
-    assert "an increment is missing" in next(missing_files(broken))
+    assert "a step is missing" in next(missing_files(broken))
     backups.clean_up()
     bridged = backups.catalog().without({lost.name})
     route = bridged.route(bridged.moment_at(None))

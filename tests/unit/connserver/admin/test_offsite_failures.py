@@ -211,5 +211,10 @@ def test_deletion_passes_a_locked_file_but_stops_in_a_locked_bucket(tmp_path, lo
     assert len(tried) == attempted
 
 
+def test_a_misspelt_remote_is_named():
+    output = 'CRITICAL: Failed to create file system for "ofsite:": didn\'t find section in config file'
+    assert "no remote of that name" in str(rclone_error("lsf", output))
+
+
 def test_a_full_disk_during_a_download_is_not_blamed_on_the_remote():
     assert not isinstance(rclone_error("copy", "no space left on device"), RemoteFull)

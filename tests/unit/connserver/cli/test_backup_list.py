@@ -11,7 +11,9 @@ from click.testing import CliRunner
 
 from connserver.admin.backup.series import Series
 from connserver.cli import group
+from connserver.config import BackupConfig
 from connserver.errors import ClusterError
+from tests.support.backup_names import NamedBackups
 
 START = 1_700_000_000
 SERIES = Series("game", "n1", "0123abcd")
@@ -93,6 +95,14 @@ def test_a_file_that_was_meant_as_something_else_gets_a_warning():
             assert f"the local file ./{name}." in run(name)
         for name in ("game.backup", "game-14:05", "C:/game", "./lst"):
             assert run(name) == ""
+
+
+def test_steps_without_their_full_backup_are_not_blamed_on_the_path():
+    server = NamedBackups(BackupConfig(every_hours=24)).play(1)
+    for name in server.names - {full.name for full in server.catalog().fulls}:
+        Path("steps", name).parent.mkdir(parents=True, exist_ok=True)
+        Path("steps", name).touch()
+    assert "not the full backup" in run("list", "steps")
 
 
 def test_a_source_without_backups_may_be_mistyped():
