@@ -39,7 +39,12 @@ ORDER = (
 SERIAL = "failures"
 """The tests in this directory saturate the machine, so they run one at a time."""
 
-INDEPENDENT = ("install/test_install.py", "simulation/test_whole.py", "simulation/test_directed.py")
+INDEPENDENT = (
+    "install/test_install.py",
+    "integration/test_late_confirmations.py",
+    "simulation/test_whole.py",
+    "simulation/test_directed.py",
+)
 """Files whose long tests share nothing and can run in any process. Every other file stays in one process."""
 
 FILTERS = ("keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")

@@ -253,6 +253,8 @@ class Admin:
 
     def on_node(self, node: str) -> Admin:
         """Open a second connection for the same operator, to the gossip process of one local node."""
+        if all(each.name != node for each in self.config.nodes):  # a removed node may still be shutting down
+            raise ClusterError(f"{node} is no longer a node of this cluster; see `cs-cluster status`")
         config = dataclasses.replace(self.config, local=dataclasses.replace(self.config.local, node=node))
         return Admin(config, self.locations, self.operator, clock=self.clock)
 
