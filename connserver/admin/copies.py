@@ -74,9 +74,13 @@ def isolation_notice(config: ClusterConfig) -> str:
         return f"This machine {effects}, because local.toml has external_calls = false"
     if config.local.external_calls or _settled_purpose(config) is not Purpose.REHEARSAL:
         return ""
+    domain = config.https.domain
+    domain_warning = ""
+    if domain and not config.local.runs_as and not config.local.is_service:
+        domain_warning = f'{domain} leads to the live game; to play here, set domain = "" in local.toml. '
     return (
         f"This machine runs a REHEARSAL of {config.cluster.name}, because {_reason(config)}. It {effects}, "
-        "and sends no off-site backups, alerts or heartbeats. If it is production, write "
+        f"and sends no off-site backups, alerts or heartbeats. {domain_warning}If it is production, write "
         'runs_as = "production" into local.toml, and run `cs-cluster apply`'
     )
 

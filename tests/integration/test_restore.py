@@ -170,6 +170,8 @@ def test_a_new_game_starts_from_a_moment_of_a_directory(game: Game) -> None:
     game.cluster.file.unlink()
     shutil.rmtree(game.code.parent)
     words = ("up", "--detach", "--from", str(backups))
+    assert "The game data is that of" in game.run(*words, "--dry-run")
+    assert not game.cluster.file.exists()
     game.sabotage("backup.loading._become", "kill", *words)
     assert "repeat `cs-cluster" in game.run("up", "--detach", status=1)
     game.run(*words, "--before", "update")

@@ -14,9 +14,10 @@ from connserver.admin.backup.extract import extract_backup
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.operations import Progress
 from connserver.admin.restore.fetched import Fetched
-from connserver.admin.restore.new_game import assembled_beside, refuse_dry_run_without
+from connserver.admin.restore.new_game import assembled_beside
 from connserver.admin.restore.source import Selection, describe_moment
 from connserver.config.load import load_for_other_host
+from connserver.errors import ClusterError
 
 
 class RestoreRequest(Struct, frozen=True):
@@ -39,9 +40,12 @@ def backup_source(
     request: RestoreRequest, cluster_file: Path, progress: Progress, *, dry_run: bool
 ) -> Iterator[BackupSource]:
     """Yield what to restore. A missing cluster.toml is written from it, with the plugins and web files."""
-    if dry_run:
-        refuse_dry_run_without(cluster_file)
     config = load_for_other_host(cluster_file) if cluster_file.exists() else None
+    if config is None and dry_run:
+        raise ClusterError(
+            f"{cluster_file} does not exist, and --dry-run does not write it; without that option, `deploy` "
+            "writes the game's files from the backup, and asks before it changes the server"
+        )
     selection = request.selection
     is_remote = not (selection.single_file() or selection.is_local)
     if is_remote and config is not None and config.backup.rclone_config_file:
@@ -58,8 +62,8 @@ def describe_source(backup: BackupSource) -> str:
     selection = backup.request.selection
     sentences = [f"Restore the game data in {selection}."]
     if backup.file and backup.request.fetched:
-        sentences.append(describe_moment(backup.request.fetched))
         sentences.append(describe_backup(backup.file).replace(str(backup.file), "The backup"))
+        sentences += describe_moment(backup.request.fetched).splitlines()
     sentences.append("The server reads the backup first, and shows the restore's plan.")
     if selection.at or selection.before:
         sentences.append("The plugins in this directory then REPLACE those of that moment; fix them first.")

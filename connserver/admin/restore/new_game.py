@@ -97,15 +97,6 @@ def assembled_beside(
         remove_scratch(cluster_file)
 
 
-def refuse_dry_run_without(cluster_file: Path) -> None:
-    """Raise ClusterError if a plan needs the cluster.toml that a restore would write."""
-    if not cluster_file.exists():
-        raise ClusterError(
-            f"{cluster_file} does not exist, and --dry-run does not write it; first run `cs-cluster backup "
-            "extract BACKUP`, which writes only the game's files"
-        )
-
-
 def remove_scratch(cluster_file: Path) -> None:
     """Delete the file of `assembled_beside`, which a killed command leaves behind."""
     shutil.rmtree(cluster_file.absolute().with_name(SCRATCH), ignore_errors=True)

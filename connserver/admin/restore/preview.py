@@ -49,7 +49,7 @@ def plan_text(preview: RestorePreview) -> str:
 def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
     """Yield sentences about a restore, with times in this computer's zone."""
     source = preview.source
-    yield describe_moment(source)
+    yield from describe_moment(source).splitlines()
     if source.branches and any(ending.role == "rival" for ending in source.endings):
         yield "In production, --cluster-id rejects the other branches, whose backups then expire."
     if source.time and source.requested_time and source.requested_time - source.time > CLOSE_ENOUGH_S:

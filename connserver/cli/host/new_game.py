@@ -10,18 +10,18 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from connserver.admin.backup.extract import extract_backup
+from connserver.admin.backup.origin import describe_backup
 from connserver.admin.restore.journal import clear_staging, staged_backup
 from connserver.admin.restore.local import RestoreResult
 from connserver.admin.restore.new_game import (
     assembled_beside,
     is_loaded,
     load_new_game,
-    refuse_dry_run_without,
     remove_scratch,
 )
 from connserver.admin.restore.planning import Source, plan_restore
 from connserver.admin.restore.preview import plan_text
-from connserver.admin.restore.source import Selection, copy_backup
+from connserver.admin.restore.source import Selection, copy_backup, describe_moment
 from connserver.cli.output import TerminalProgress, echo
 from connserver.config import ClusterConfig
 from connserver.errors import ConfigError
@@ -31,6 +31,21 @@ class _Warnings(TerminalProgress):
     def say(self, line: str) -> None:
         self.clear()
         echo(line, err=True)
+
+
+def preview_without_settings(cluster_file: Path, selection: Selection, *, as_json: bool) -> RestoreResult:
+    """Print the part of the plan that needs no cluster.toml, because a dry run must not write one."""
+    with (
+        TerminalProgress(quiet=as_json) as progress,
+        assembled_beside(cluster_file, selection, None, progress) as (file, fetched),
+    ):
+        origin = describe_backup(file).replace(str(file), "The backup")
+    echo(describe_moment(fetched), err=as_json)
+    echo(
+        f"{origin} The rest of the plan needs the {cluster_file.name} that a restore writes.".strip(),
+        err=as_json,
+    )
+    return RestoreResult(restored=False, moment=fetched.time)
 
 
 def restore_new_game(
@@ -54,7 +69,6 @@ def restore_new_game(
             config = load_config()
         except ConfigError:  # the backup may supply what is missing
             if dry_run:
-                refuse_dry_run_without(cluster_file)
                 raise
             file, fetched = cleanup.enter_context(assembled_beside(cluster_file, selection, None, progress))
             extract_backup(file, cluster_file, progress, adapt=True)

@@ -119,13 +119,19 @@ def up_command(
             _check_start(config, yes=yes)
     else:
         from connserver.admin.restore.source import Selection
-        from connserver.cli.host.new_game import restore_new_game
+        from connserver.cli.host.new_game import preview_without_settings, restore_new_game
 
         cluster_file = file or options["cluster"] or "cluster.toml"
+        selection = Selection(backup, at, before, cluster_id, can_ask())
+        if dry_run and not Path(cluster_file).exists():
+            result = preview_without_settings(Path(cluster_file), selection, as_json=as_json)
+            if as_json:
+                print_json(result)
+            return 0
         config, result = restore_new_game(
             Path(cluster_file),
             partial(_host_config, context, cluster_file),
-            Selection(backup, at, before, cluster_id, can_ask()),
+            selection,
             leave_out,
             check=partial(_check_start, yes=yes),
             dry_run=dry_run,

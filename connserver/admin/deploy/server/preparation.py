@@ -71,10 +71,10 @@ def _download_rclone(game: GameDirectory) -> None:
     """Put it into the environment, so that the service need not wait for it."""
     if not load_for_other_host(game.staged / SETTINGS).backup.copy_to:
         return
-    print("Downloading rclone, unless the server has a current one")
+    print("Checking rclone")
     with suppress(ClusterError):  # the test of the remote reports that, after the update
         if is_outdated(program := find_rclone(retry_s=0)):
-            print(f"  That failed, so the old {program} is used. If the remote refuses it, {INSTALL_RCLONE}")
+            print(f"  Its download failed, so the old {program} is used. If it fails, {INSTALL_RCLONE}")
 
 
 def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> None:

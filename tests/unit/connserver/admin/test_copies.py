@@ -172,6 +172,12 @@ def test_a_rehearsal_is_isolated_and_a_recovery_is_not(tmp_path, shared, local, 
     assert ("REHEARSAL" in copy_notice(config)) == is_isolated(config)
 
 
+@pytest.mark.parametrize(("local", "warns"), [("", True), ('domain = ""', False)])
+def test_a_rehearsal_warns_that_its_domain_is_the_live_game(tmp_path, local, warns):
+    config = start(restored(load(tmp_path, DOMAIN, local)))
+    assert ("leads to the live game" in copy_notice(config)) == warns
+
+
 def test_a_deployed_game_without_a_domain_is_no_rehearsal_before_its_unit_exists(tmp_path):
     assert not is_isolated(restored(as_service(load(tmp_path, ""))))
 
