@@ -403,7 +403,7 @@ def test_releases_follow_each_other(game, table):
 @pytest.mark.parametrize(
     ("table", "setting", "steps"),
     [
-        # The last release does not know the first setting.
+        # The test hides the first setting from the last release, as if it were new.
         ("backup", "keep_steps_hours = 72", ["Reloading", "Restarting", "Applying the settings"]),
         ("limits", "nesting_levels = 20", ["Applying the settings", "Reloading", "Restarting"]),
     ],
@@ -413,6 +413,9 @@ def test_a_server_of_the_last_release_gets_a_new_setting_while_a_library_is_remo
 ):
     server = game.server
     source = Release.unpacked(RELEASES[-1], server.folder / "release").folder
+    for file in source.glob("connserver/**/*.py"):
+        if "keep_steps_hours" in (text := file.read_text()):
+            file.write_text(text.replace("keep_steps_hours", "hours_of_steps"))
     game.deploy(Version(1))
     # Start over with the same files, in an environment that has the release.
     server.run("cs-cluster service remove && rm -r /var/lib/connserver")
