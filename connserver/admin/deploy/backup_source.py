@@ -64,7 +64,9 @@ def describe_source(backup: BackupSource) -> str:
     if backup.file and backup.request.fetched:
         sentences.append(describe_backup(backup.file).replace(str(backup.file), "The backup"))
         sentences += describe_moment(backup.request.fetched).splitlines()
-    sentences.append("The server reads the backup first, and shows the restore's plan.")
+    else:
+        sentences.append("The server downloads it.")
+    sentences.append("The restore's plan follows when the server has read the backup.")
     if selection.at or selection.before:
         sentences.append("The plugins in this directory then REPLACE those of that moment; fix them first.")
     return " ".join(filter(None, sentences))

@@ -133,5 +133,5 @@ def failed_work_stays_parked(release, retries):
 
 
 @mistake(Timers, "apply")
-def a_timer_does_not_repeat(apply, timers, change, ancestry=0):
-    apply(timers, replace(change, every_s=0.0), ancestry)
+def a_timer_does_not_repeat(apply, timers, change, *arguments, **options):
+    apply(timers, replace(change, every_s=0.0), *arguments, **options)
