@@ -95,10 +95,11 @@ def is_same_call(first: Fields | None, second: Fields | None) -> bool:
 
 
 def is_same_timer(first: Fields | None, second: Fields | None) -> bool:
-    """Whether two states of a timer are equal, apart from the IDs that its jobs would get."""
+    """Whether two states of a timer are equal, apart from its origin and the IDs that its jobs would get."""
     if first is None or second is None:
         return first is second
-    return {**first, "ancestry": 0} == {**second, "ancestry": 0}
+    ignored = {"ancestry": 0, "origin": 0}
+    return {**first, **ignored} == {**second, **ignored}
 
 
 def timer_of(change: Change) -> dict[str, Any]:

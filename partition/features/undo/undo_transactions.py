@@ -177,8 +177,9 @@ class UndoTransactions:
         """Whether an object's timer is still the one that the plan cancels."""
         timer = self._timers.find(body, reversal.name)
         fields = reversal.present or {}
+        ignored = ("target", "origin")  # both change when the timer's entity enters another zone
         return timer is not None and all(
-            getattr(timer, name) == value for name, value in fields.items() if name != "target"
+            getattr(timer, name) == value for name, value in fields.items() if name not in ignored
         )
 
     def _step_for(self, part: UndoPart, reversal: Reversal) -> Step:
