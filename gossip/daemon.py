@@ -186,7 +186,7 @@ class Daemon:
             self._logs,
             self._eras,
             loop.time(),
-            Probes(PortProbe().problem, cpu_wait, idle_cpu_s, usable_cores()),
+            Probes(PortProbe().problem, cpu_wait, idle_cpu_s, usable_cores(), self._logs.stalled_groups),
             incidents.read,
         )
         self._node.disk_problems = self._logs.problems

@@ -475,7 +475,7 @@ class GossipNode:
         if not moves:
             moves = self._cold_start.moves(cluster, routes, now)
         if self._impairments.checks.results != self.records.own.record.checks:
-            self._updates.changed(Urgency.NUMBERS)
+            self._updates.changed(Urgency.AT_ONCE)
         for group, target in moves.items():
             refusal = self._logs.resign(group, target)
             self._warn("group.moved", group=group, target=target, refusal=refusal, cuts=cluster.cuts)

@@ -33,13 +33,14 @@ SPARE_CORES = 0.5
 
 
 class Probes(Struct, frozen=True):
-    """The I/O behind the tests: `PortProbe.problem`, and two functions of `connserver.system`."""
+    """The I/O behind the tests: `PortProbe.problem`, functions of `connserver.system`, and `LogShell`'s."""
 
     port: Callable[[str], str | None] = lambda endpoint: ""
     cpu_wait: Callable[[int], tuple[float, bool]] = lambda pid: (0.0, False)
     idle_cpu_s: Callable[[], float] = lambda: 0.0
     cores: int = 0
     """The CPU cores that this node may use; 0 if unknown."""
+    stalled_groups: Callable[[], list[int]] = list
 
 
 NO_PROBES = Probes()
@@ -79,6 +80,7 @@ class Checks:
             reaches_storage=self._check_storage(cluster),
             blocked=self._check_ports(cluster, routes),
             cpu=self._check_cpu(cluster, now, offers_cpu),
+            stalled=self._probes.stalled_groups(),
         )
         return True
 

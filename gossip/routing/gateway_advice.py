@@ -31,14 +31,17 @@ def gateway_advice(
     cut_off = {entry.group for entry in routes if cluster.is_cut(cluster.node, entry.node)}
     if cut_off:
         cut_off -= misplaced(cluster, routes).keys()  # these are about to move to a node that it reaches
-    restarting = {entry.group for entry in routes if _is_served_nowhere(cluster, entry)}
-    leave = _reason_to_leave(cluster, cut_off.union(missing) - restarting)
+    unserved = {entry.group for entry in routes if _is_served_nowhere(cluster, entry)}
+    leave = _reason_to_leave(cluster, cut_off.union(missing) - unserved)
     at_once = bool(leave) and (cluster.is_isolated or bool(cut_off))
     return GatewayAdvice(leave, cluster.settings, at_once, cluster.level)
 
 
 def _is_served_nowhere(cluster: ClusterState, route: RouteEntry) -> bool:
     """Whether no gateway can reach a group, although the other nodes' last reports may still say so."""
+    checks = cluster.checks.get(route.node)
+    if checks is not None and route.group in checks.stalled:
+        return True
     if route.state != STARTING:
         return False
     if [*route.replicas] == [cluster.node]:

@@ -70,6 +70,10 @@ class HangDetection:
                 known.since, known.waited_s = now, None
         return hanging
 
+    def stalled(self) -> list[int]:
+        """Return the groups whose worker had made no progress for IDLE_S at the last check."""
+        return [group for group, worker in self._watched.items() if self.checked_at - worker.since >= IDLE_S]
+
     def _starved_s(self, worker: _Watched) -> float:
         if self.checked_at - worker.since < IDLE_S:
             return 0.0  # spares an idle cluster the system calls

@@ -317,6 +317,10 @@ class LogShell:
         due = self._batches_at = self._batches.next_at
         self._timers.set(self._send_batches, due - BATCH_S / 2, due)
 
+    def stalled_groups(self) -> list[int]:
+        """Return the groups whose primary worker makes no progress, but may not count as hanging yet."""
+        return self._hangs.stalled()
+
     def _check_workers(self) -> None:
         now, attached = self._loop.time(), self.workers.attached
         self._timers.set(self._check_workers, now + CHECK_INTERVAL_S, now + CHECK_INTERVAL_S + CHECK_SLACK_S)

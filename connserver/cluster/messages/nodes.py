@@ -302,11 +302,13 @@ class CheckResults(Row):
     * `blocked`: the group and node of each worker to which it cannot connect.
     * `cpu`: "starved" if one of its workers is. While that is so elsewhere, "spare" or "busy" describes its
       machine; "" offers no help.
+    * `stalled`: the groups whose primary worker on this node makes no progress, and so answers nobody.
     """
 
     reaches_storage: bool | None = None
     blocked: Rows[tuple[Number, Text]] = field(default_factory=list)
     cpu: Bounded[CpuStateName] = ""
+    stalled: Rows[Number] = field(default_factory=list)
 
 
 class MachineRecord(Row):

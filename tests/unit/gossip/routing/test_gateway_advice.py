@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from unittest.mock import Mock
 
-from connserver.cluster.messages import GatewayReport, NodeRecord, RouteEntry
+from connserver.cluster.messages import CheckResults, GatewayReport, NodeRecord, RouteEntry
 from connserver.protocol.ids import even_groups
+from connserver.protocol.records import replace
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.gateway_advice import gateway_advice
 
@@ -18,6 +19,7 @@ def advice(
     missing: dict[str, Collection[int]],
     waiting: str = "",
     routes: Sequence[RouteEntry] = (),
+    stalled: Sequence[int] = (),
     **states: str,
 ) -> str:
     """For the gateway of `node`, if each node has one that does not reach the groups `missing`. A node with
@@ -26,6 +28,7 @@ def advice(
     for name, groups in missing.items():
         row = GatewayReport(f"gw-{name}-0", 1, "127.0.0.1:9000", 0, 0.0, list(groups))
         records[name] = NodeRecord(name, 3, 1, "", [], [], [row] if groups != "-" else [], [], {}, [])
+        records[name] = replace(records[name], checks=CheckResults(stalled=list(stalled)))
     cluster = ClusterState(
         name="demo",
         node=node,
@@ -62,6 +65,13 @@ def test_no_gateway_leaves_while_a_replicated_group_restarts() -> None:
     route = Mock(group=0, node="n2", state="starting", replicas=["n1", "n2", "n3"])
     assert not advice("n1", stale, routes=[route])
     assert "cut off" in advice("n1", stale, routes=[route], n2="unreachable", n3="unreachable")
+
+
+def test_no_gateway_leaves_for_an_idle_one_that_has_yet_to_miss_a_stalled_worker() -> None:
+    stale: dict[str, Collection[int]] = {"n1": [0], "n2": [0], "n3": []}
+    route = Mock(group=0, node="n1", state="ready", replicas=["n1", "n2", "n3"])
+    assert advice("n2", stale, routes=[route])
+    assert not advice("n2", stale, routes=[route], stalled=[0])
 
 
 def test_no_client_loses_a_group_by_moving() -> None:

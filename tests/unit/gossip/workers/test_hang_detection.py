@@ -151,3 +151,10 @@ def test_a_primary_that_has_never_attached_is_watched(monkeypatch, tmp_path, cas
         monkeypatch.setattr(activity_page, "started_at", lambda pid: 1)
     run_checks(tmp_path, times, {})
     assert [call.args[1] for call in abort.call_args_list] == [os.getpid()] * is_aborted
+
+
+def test_a_worker_is_stalled_before_it_hangs_and_until_it_progresses(story: Story) -> None:
+    assert story.first_found(0.7) is None and story.machine.stalled() == []
+    assert story.first_found(0.7) is None and story.machine.stalled() == [1]
+    story.progress[1] = (500, 8)
+    assert story.check() == [] and story.machine.stalled() == []
