@@ -95,6 +95,7 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
     A group that cannot move does not stop the others; `PartlyBalanced` is raised at the end.
     """
     result = Balanced(moved=[], failed=[], spread=_spread_groups(admin, progress))
+    until(admin.clock, lambda: _have_groups_started(admin, progress), HANDOFF_TIMEOUT_S)
     status = admin.call(GetStatus())
     alive = {node.name for node in status.nodes if node.state == "alive"}
     impaired = {alert.about for alert in status.alerts if alert.name == "primary-moved"}
@@ -141,6 +142,14 @@ def hand_off(admin: Admin, group: int, to: str | None, show: Callable[[str], Non
     after = _wait_for_new_primary(admin, group, before.node)  # it may have crashed while loading
     took_ms = round((admin.clock.monotonic() - started_at) * 1000)
     return Handoff(group=group, from_node=before.node, to_node=after.node, view=after.view, took_ms=took_ms)
+
+
+def _have_groups_started(admin: Admin, progress: Progress) -> bool:
+    """Return whether no group is starting, as some are for a moment after a change of nodes."""
+    starting = [route for route in admin.call(ListRoutes()).routes if route.state == "starting"]
+    if starting:
+        progress.show(f"waiting for group {starting[0].group}: {starting[0].reason}")
+    return not starting
 
 
 def _require_served(route: Route) -> None:

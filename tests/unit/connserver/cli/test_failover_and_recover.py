@@ -195,6 +195,17 @@ class TestBalance:
         error = run("balance").exception
         assert isinstance(error, ClusterError) and "group 1 is unavailable: n2 is dead" in str(error)
 
+    def test_a_group_that_is_starting_is_waited_for(self, cluster: FakeCluster) -> None:
+        states = iter(["starting"] * 3)
+
+        def routes() -> dict[str, Any]:
+            cluster.routes[1]["state"] = next(states, "ready")
+            return {"routes": cluster.routes, "version": 1}
+
+        cluster.on["routes"] = routes
+        cluster.on["failover"] = lambda group, to: cluster.move(group, to)
+        assert json.loads(run("balance", "--json").stdout)["failed"] == []
+
     def test_no_group_moves_to_a_dead_node(self, cluster: FakeCluster) -> None:
         cluster.routes[0]["replicas"] = ["n3", "n1", "n2"]
         cluster.states |= {"n2": "dead", "n3": "dead"}
