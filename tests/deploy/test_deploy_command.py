@@ -241,7 +241,7 @@ def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
     # The job has nothing to upload today, and root could still write there.
     machine.run("chown root /var/lib/bucket")
     machine.edit("three")
-    assert "The server cannot copy backups to /var/lib/bucket" in machine.deploy(status=1)
+    assert "Warning: The server cannot copy backups to /var/lib/bucket" in machine.deploy()
     assert machine.get("/", "https://127.0.0.1") == "three"
 
     machine.write("cluster.toml", working)

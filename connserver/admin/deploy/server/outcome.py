@@ -90,7 +90,9 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
         if config.obtains_certificate:
             problems.append(_await_job(admin, CERTIFICATES, problems_before.get(CERTIFICATES, "")))
         if config.backup.every_hours:
-            problems.append(_await_backup(admin, problems_before.get(BACKUP, "")) or remote_problem(config))
+            problems.append(_await_backup(admin, problems_before.get(BACKUP, "")))
+            if not problems[-1] and (warning := remote_problem(config)):
+                print(f"Warning: {warning}")  # no backup has failed yet, so neither does the deployment
     if is_first:  # the secrets of providers can be checked only now that the cluster runs
         faults = json.loads(commands.output("check", "--production", "--json", check=False))["faults"]
         problems += [f"{fault['message']} (on the server)" for fault in faults]
