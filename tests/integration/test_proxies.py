@@ -89,7 +89,7 @@ class Site:
         with log.open("wb") as stream:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream)
         try:
-            until(lambda: process.poll() is not None or self._listens(), "the start of the proxy")
+            until(lambda: process.poll() is not None or listens(self.secure), "the start of the proxy")
             assert process.poll() is None, log.read_text()
             yield
         except Exception as error:
@@ -98,11 +98,6 @@ class Site:
         finally:
             process.send_signal(signal.SIGTERM)
             process.wait(WAIT_TIMEOUT_S)
-
-    def _listens(self) -> bool:
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.secure)):
-            return True
-        return False
 
     def page(self, address: str, origin: str = f"https://{HOST}") -> ClientConnection:
         """A browser at this address of the machine, with a page of the site."""
@@ -118,6 +113,12 @@ class Site:
             states = [cluster.states[0] for cluster in self.clusters]
             (state,) = (state for state in states if "gone" in [row["user"] for row in state.logins])
             until(lambda: state.gone, "the end of a vanished client")
+
+
+def listens(port: int) -> bool:
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+        return True
+    return False
 
 
 def ask(page: ClientConnection, **message: Any) -> dict[str, Any]:
@@ -185,6 +186,7 @@ def test_clients_connect_through_haproxy(tmp_path: Path) -> None:
         # It also ends a connection that is just being sent to the other gateway. Clients would connect again.
         file.write_text(adapted(file.read_text(), **{"on-marked-down shutdown-sessions": ""}))
         stack.enter_context(site.proxy(program, "-db", "-f", str(file)))
+        until(lambda: listens(site.plain), "the proxy's second port")
         with Client(site.plain) as plain:
             assert plain.ask(msg="login", user="plain")["status"] == 0
             check_pages(site)
