@@ -130,14 +130,14 @@ def _with_primary(current: WorkerReport, active: ActivePrimary, *, is_refilling:
         snapshot_op=active.primary.snapshot_op,
         missing=active.delivery.missing,
         slow=[{**row} for row in workload.slow()],
-        operations=_operations(group),
+        operations=reported_operations(group),
         busy_percent=workload.utilization.percent,
         is_busy=workload.utilization.is_busy,
         hot_spot=workload.hot_spot,
     )
 
 
-def _operations(group: Group) -> list[OperationRecord]:
+def reported_operations(group: Group) -> list[OperationRecord]:
     operations = erasure_steps(group.group, group.session_services.erasures.describe(""))
     if remaining := group.scheduler.rewrites.remaining():
         text = f"rewriting {counted(remaining, 'object')}"

@@ -14,7 +14,7 @@ from connserver.testing import TestWorld
 from partition.features.ledger.entries import Entry
 from partition.interface.ledger import MERGED_KINDS, Merge
 from partition.kernel.stops import STOPS_LOCAL, StoredStops
-from partition.process.report import HOLD, _operations
+from partition.process.report import HOLD, reported_operations
 from tests.support.operator import operator
 from tests.unit.partition.features.ledger.game import Shop
 
@@ -129,11 +129,11 @@ def test_without_a_gate_only_staff_get_in_until_the_limit_is_switched_off() -> N
 def test_a_hold_is_reported_until_it_ends() -> None:
     world = restored_without_gate()
     assert occupancy(operator(world)).is_held
-    assert all(HOLD in _operations(group) for group in world._cluster.groups)
+    assert all(HOLD in reported_operations(group) for group in world._cluster.groups)
     limit_players(operator(world), 0)
     world.advance(1)
     assert not occupancy(operator(world)).is_held
-    assert not any(map(_operations, world._cluster.groups))
+    assert not any(map(reported_operations, world._cluster.groups))
 
 
 def test_a_gate_that_is_deployed_after_the_restore_takes_over() -> None:
