@@ -16,7 +16,7 @@ from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.release import release
-from connserver.config import Overrides, load_cluster, settings_of
+from connserver.config import Locations, Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
 from connserver.config.schema import ReplicationConfig
 from connserver.config.shared import read_at_start, shared_text, with_shared
@@ -93,7 +93,7 @@ def read_startup_state(
             fails_over(config),
             has_history=config.storage.history_days > 0,
         ),
-        crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),
+        crashes=crash_notes.unreported_crashes(Locations(config).pages_dir(node), PARTITIONS),
         settings=StartupSettings(
             stored=_stored_settings(config, node, folder),
             running=shared_text(config),

@@ -33,11 +33,15 @@ def status_with_gateways(admin: Admin) -> Status:
     return until(admin.clock, poll, GATEWAY_REPORT_TIMEOUT_S) or admin.call(GetStatus())
 
 
+class UnknownGroup(ClusterError):
+    """The routing table lacks a group."""
+
+
 def route_of(admin: Admin, group: int) -> Route:
-    """Return a group's row of the routing table. Raises ClusterError if the group does not exist."""
+    """Return a group's row of the routing table. Raises UnknownGroup."""
     routes = admin.call(ListRoutes()).routes
     if not 0 <= group < len(routes):
-        raise ClusterError(f"there is no partition group {group}; the groups are 0 to {len(routes) - 1}")
+        raise UnknownGroup(f"there is no partition group {group}; the groups are 0 to {len(routes) - 1}")
     return routes[group]
 
 

@@ -4,7 +4,7 @@ The worker records its current request and a progress counter in the page. The g
 lease: the time until which the worker may answer reads without a barrier (rule 12 of `gossip.consensus`).
 
 This lets the gossip process find the request that crashed a worker, and detect a stalled worker, without any
-messages. The page is a small file in the node's directory. It identifies its owner, so that a gossip process
+messages. The page is a small file in `Locations.pages_dir`. It identifies its owner, so that a gossip process
 that starts later can detect the crash too. Reads need no lock: the request is read after the worker has
 exited, the counter is only compared with its last value, and a checksum invalidates a torn read of the lease.
 
@@ -188,6 +188,11 @@ class ActivityReader:
         """A number that changes while the worker's loop is running."""
         return int(_PROGRESS.unpack_from(self._memory, _PROGRESS_AT)[0])
 
+    @property
+    def pid(self) -> int:
+        """The worker that has last opened the page, or 0."""
+        return int(_OWNER.unpack_from(self._memory, _OWNER_AT)[0])
+
     def forget(self) -> None:
         """Mark all slots as idle after a crash was reported. Their sources stay for `unfinished_handler`."""
         for slot in _SLOTS_AT:
@@ -226,23 +231,23 @@ def _checksum(grant: int, end: int) -> int:
     return (grant * 0x9E3779B97F4A7C15 + end * 0xC2B2AE3D27D4EB4F + 1) & _UINT64_MAX
 
 
-def revoke_leases(node_dir: Path) -> None:
+def revoke_leases(pages_dir: Path) -> None:
     """Revoke the leases that a previous gossip process gave to workers that are still running."""
-    for path in node_dir.glob("w-*.running"):
+    for path in pages_dir.glob("w-*.running"):
         reader = ActivityReader(path)
         reader.set_lease(0, 0.0)
         reader.close()
 
 
-def activity_page_path(node_dir: Path, group: int) -> Path:
+def activity_page_path(pages_dir: Path, group: int) -> Path:
     """The file of the page for a node's worker of this group."""
-    return node_dir / f"w-{group}.running"
+    return pages_dir / f"w-{group}.running"
 
 
-def watched_workers(node_dir: Path, skipped: Container[int]) -> dict[int, tuple[int, int]]:
+def watched_workers(pages_dir: Path, skipped: Container[int]) -> dict[int, tuple[int, int]]:
     """The pid and progress counter of each live worker that asks to be watched, by group."""
     workers = {}
-    for path in node_dir.glob("w-*.running"):
+    for path in pages_dir.glob("w-*.running"):
         with suppress(OSError, ValueError):
             if (group := int(path.stem.removeprefix("w-"))) not in skipped:
                 page = path.read_bytes().ljust(_SIZE, b"\0")

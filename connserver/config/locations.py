@@ -14,6 +14,7 @@ from typing import Final
 
 from connserver import system
 from connserver.config.checks import is_one_machine
+from connserver.config.memory_folder import memory_folder
 from connserver.config.ports import worker_ports
 from connserver.config.schema import ClusterConfig
 from connserver.errors import ConfigError, Fault
@@ -79,6 +80,16 @@ class Locations:
     def node_dir(self, node: str) -> Path:
         """The folder of a node's write-ahead log, placement and incarnation."""
         return _ensure_folder(self.cluster_dir / node, 0o700)
+
+    def pages_dir(self, node: str) -> Path:
+        """The folder of the pages that a node's workers share with its gossip process."""
+        memory = memory_folder(self.cluster_dir)
+        return self.node_dir(node) if memory is None else _ensure_folder(memory / node, 0o700)
+
+    def log_spool(self, process: str) -> Path | None:
+        """The file in memory for the lines that wait for a process's log file, if there is one."""
+        memory = memory_folder(self.cluster_dir)
+        return None if memory is None else memory / f"{process}.log"
 
     def log_file(self, process: str) -> Path:
         """The log file of a process, such as `w-n1-0`."""

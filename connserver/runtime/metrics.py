@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from connserver.protocol.records import Row, field, pack_record
 from connserver.runtime.metric_catalogue import METRICS
 from connserver.telemetry import logs
+from connserver.telemetry.background_writer import MissingLines
 from connserver.transport.streams import StreamServer
 
 if TYPE_CHECKING:
@@ -112,8 +113,8 @@ class MetricsSocket:
     def _answer(self) -> bytes:
         common: list[Sample] = [
             ("connserver_loop_delay_seconds", (), self._delay.value()),
-            ("connserver_log_lines_suppressed_total", (), logs.MissingLines.suppressed),
-            ("connserver_log_lines_lost_total", (), logs.MissingLines.lost),
+            ("connserver_log_lines_suppressed_total", (), MissingLines.suppressed),
+            ("connserver_log_lines_lost_total", (), MissingLines.lost),
         ]
         return pack_record(Answer(self._problem(), [*common, *self._collect()]))
 

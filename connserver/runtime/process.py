@@ -188,7 +188,10 @@ def run(options: ProcessOptions, main: Callable[[ProcessOptions], int]) -> int:
 
     system.enable_crash_tracebacks()
     log = options.config.log
-    telemetry.configure(node=options.node, name=options.name, format=log.format, level=log.level)
+    stream = telemetry.stderr_writer(options.locations.log_spool(options.name))
+    telemetry.configure(
+        node=options.node, name=options.name, format=log.format, level=log.level, stream=stream
+    )
     RESOLVER.folder = options.locations.names_dir
     ignore_breakpoints()
     return main(options)
@@ -213,6 +216,8 @@ def run_and_exit(main: Callable[[], int]) -> NoReturn:
 
     A plugin's thread may never end, and the interpreter would wait for it.
     """
+    from connserver import telemetry
+
     status = 1
     try:
         status = main()
@@ -221,6 +226,7 @@ def run_and_exit(main: Callable[[], int]) -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError):
             stream.flush()
+    telemetry.flush()
     os._exit(status)
 
 

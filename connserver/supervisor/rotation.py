@@ -9,19 +9,42 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from threading import Thread
 
+from connserver import telemetry
 from connserver.limits import LOG_FILE_BYTES
+
+log = telemetry.get_logger(__name__)
+
+
+class BackgroundRotation:
+    """Rotates in a thread, so that a stalled disk does not stop the supervisor."""
+
+    def __init__(self) -> None:
+        self._thread: Thread | None = None
+
+    def start(self, folder: Path) -> None:
+        """Rotate the files that are too large, unless the previous rotation is still running."""
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = Thread(target=self._run, args=[folder], name="rotation", daemon=True)
+            self._thread.start()
+
+    def _run(self, folder: Path) -> None:
+        try:
+            rotate(folder)
+        except OSError as error:
+            log.warning("log.rotation_failed", reason=str(error))
 
 
 def rotate(folder: Path, *, largest_bytes: int = LOG_FILE_BYTES) -> list[str]:
     """Rotate every log file that is too large; returns their names without `.log`."""
     rotated = []
     refusal = None
-    for log in sorted(folder.glob("*.log")):
-        if log.stat().st_size > largest_bytes:
+    for file in sorted(folder.glob("*.log")):
+        if file.stat().st_size > largest_bytes:
             try:
-                _rotate(log)
-                rotated.append(log.stem)
+                _rotate(file)
+                rotated.append(file.stem)
             except PermissionError as error:  # on Windows, a viewer can lock a file; rotate the others
                 refusal = error
     if refusal is not None:
@@ -29,11 +52,11 @@ def rotate(folder: Path, *, largest_bytes: int = LOG_FILE_BYTES) -> list[str]:
     return rotated
 
 
-def _rotate(log: Path) -> None:
-    old = log.with_name(log.name + ".1")
-    with log.open("r+b") as stream:
+def _rotate(file: Path) -> None:
+    old = file.with_name(file.name + ".1")
+    with file.open("r+b") as stream:
         try:
-            shutil.copyfile(log, old)
+            shutil.copyfile(file, old)
         except OSError:
             old.unlink(missing_ok=True)  # a full disk: free space matters more than old lines
         stream.truncate(0)

@@ -35,6 +35,7 @@ from connserver.limits import PROCESS_START_S
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.runtime.process import ENTRY_MODULES
 from connserver.runtime.timers import until_next_multiple
+from connserver.runtime.worker_memory import worker_memory_mb
 from connserver.storage.replacement import external_dsn, replacement_file, stored_replacement
 from connserver.supervisor.control_file import ControlFile
 from connserver.supervisor.events import (
@@ -63,7 +64,7 @@ from connserver.supervisor.launcher import ForkLauncher, SpawnLauncher
 from connserver.supervisor.node_settings import NodeConfigs
 from connserver.supervisor.out_of_memory import MemoryShortages
 from connserver.supervisor.plan import GroupNodes, ProcessSpec, default_placement, plan
-from connserver.supervisor.rotation import rotate
+from connserver.supervisor.rotation import BackgroundRotation
 from connserver.supervisor.shortages import low_disk, low_memory
 from connserver.supervisor.tree import ProcessTree
 from connserver.system import IMPORT_TIME_FACTOR
@@ -147,6 +148,7 @@ class Supervisor:
         self._usage: dict[str, object] = {}  # the reporter shares this dict, so it is updated in place
         self._busy = False  # whether `_handle` is working through `_events`
         self._timer: asyncio.TimerHandle | None = None
+        self._rotation = BackgroundRotation()
         self._rotation_timer: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         self._reporter: ProcessReporter | None = None
@@ -378,9 +380,9 @@ class Supervisor:
         if isinstance(event, BecameReady) and name == CERTIFICATES:
             self.read_again(("gateway",))  # it may have obtained a certificate
         if isinstance(event, Exited) and (spec := self._tree.spec(name)).role == WORKER:
-            limit_mb = self._configs.of(spec.node).limits.worker_memory_mb
+            limit_mb = worker_memory_mb(self._configs.of(spec.node))
             event = self._shortages.explain(event, spec.group, limit_mb)
-            page = activity_page_path(self._locations.node_dir(spec.node), spec.group)
+            page = activity_page_path(self._locations.pages_dir(spec.node), spec.group)
             event = replace(event, in_handler=unfinished_handler(page, event.pid) is not None)
         self._events.append(event)
         if self._busy:
@@ -456,11 +458,8 @@ class Supervisor:
     def _rotate(self) -> None:
         """Rotate the log files, and check the disks and the memory."""
         self._rotation_timer = self._loop.call_later(ROTATION_INTERVAL_S, self._rotate)
-        try:
-            rotate(self._locations.log_dir)
-        except OSError as error:
-            log.warning("log.rotation_failed", reason=str(error))
         folder = self._locations.log_dir
+        self._rotation.start(folder)
         has_own_disk = device_of(folder) != device_of(self._locations.cluster_dir)  # else the nodes report it
         full = disk_full_problem(folder) if has_own_disk else ""
         if full != self._full_disk:

@@ -22,6 +22,7 @@ __all__ = [
     "CGROUP_MEMBERSHIP",
     "MEMORY_MAPS",
     "OWN_PROCESS_GROUP",
+    "SHARED_MEMORY",
     "VOLATILE_DIRECTORIES",
     "allows_library_threads",
     "batch_scheduling_policy",
@@ -43,6 +44,8 @@ __all__ = [
 ]
 
 MEMORY_MAPS: Final = Path("/proc/self/maps")
+SHARED_MEMORY: Final = Path("/dev/shm") if LINUX else None
+"""A directory whose files are in memory."""
 VOLATILE_DIRECTORIES: Final = ("/tmp", "/var/tmp", "/dev/shm")
 OWN_PROCESS_GROUP: Final[dict[str, Any]] = {} if sys.platform == "win32" else {"process_group": 0}
 """Options of `Popen` that keep ^C from a child. A new session would also raise its share of the CPU."""

@@ -8,7 +8,16 @@ Invariant: client input cannot forge a log line or fill the disk, and secrets ar
 from __future__ import annotations
 
 from connserver.telemetry.attribution import attribute
-from connserver.telemetry.logs import Logger, RateLimited, configure, describe, get_logger, watch_loop
+from connserver.telemetry.logs import (
+    Logger,
+    RateLimited,
+    configure,
+    describe,
+    flush,
+    get_logger,
+    stderr_writer,
+    watch_loop,
+)
 
 __all__ = [
     "Logger",
@@ -16,6 +25,8 @@ __all__ = [
     "attribute",
     "configure",
     "describe",
+    "flush",
     "get_logger",
+    "stderr_writer",
     "watch_loop",
 ]

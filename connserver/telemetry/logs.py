@@ -14,9 +14,12 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
+from connserver.telemetry.background_writer import BackgroundWriter, MissingLines
 from connserver.telemetry.lines import json_line, logfmt, prepare, timestamp
 
 if TYPE_CHECKING:
@@ -36,13 +39,6 @@ _STANDARD: Final = frozenset(
     {*vars(logging.makeLogRecord({})), "message", "asctime", "connserver_attribution"}
 )
 """The attributes of a record that do not come from `extra=`."""
-
-
-class MissingLines:
-    """Counts lines that are not in the log: `suppressed` by a rate limit, `lost` because writing failed."""
-
-    suppressed = 0
-    lost = 0
 
 
 class Logger:
@@ -175,24 +171,53 @@ def _message(record: logging.LogRecord) -> str:
 
 
 class LineHandler(logging.Handler):
-    """Writes each line at once. To a file descriptor it uses one call, so that lines of processes that share
-    a file or a pipe do not mix."""
+    """Writes whole lines. To a file descriptor it uses one call, so that lines of processes that share a file
+    or a pipe do not mix."""
 
-    def __init__(self, stream: TextIO | int) -> None:
+    def __init__(self, stream: TextIO | int | BackgroundWriter) -> None:
         super().__init__()
         self._stream = stream
+        self._dropped = 0
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write the line. If that fails, only count it as lost, so that logging never ends a process."""
         try:
             line = self.format(record) + "\n"
-            if isinstance(self._stream, int):
+            if isinstance(self._stream, BackgroundWriter):
+                self._report_dropped(self._stream)
+                is_urgent = record.levelno >= logging.ERROR
+                self._stream.write(line.encode("utf-8", "backslashreplace"), is_urgent=is_urgent)
+            elif isinstance(self._stream, int):
                 _write_all(self._stream, line.encode("utf-8", "backslashreplace"))
             else:
                 self._stream.write(line)
                 self._stream.flush()
         except Exception:
             MissingLines.lost += 1
+
+    def flush(self) -> None:
+        """Wait until all lines are written."""
+        if isinstance(self._stream, BackgroundWriter):
+            self._stream.flush()
+
+    def _report_dropped(self, writer: BackgroundWriter) -> None:
+        if writer.is_full:
+            self._dropped += 1
+        elif count := self._dropped:
+            self._dropped = 0
+            _LOG.warning("log.lines_dropped", count=count, reason="the disk did not keep up")
+
+
+def stderr_writer(spool: Path | None) -> BackgroundWriter:
+    """Return a writer for the standard error of a process that runs an event loop."""
+    return BackgroundWriter(partial(_write_all, STDERR), spool)
+
+
+def flush() -> None:
+    """Wait until all lines of this process are in its log."""
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, LineHandler):
+            handler.flush()
 
 
 def _write_all(descriptor: int, data: bytes) -> None:
@@ -206,7 +231,7 @@ def configure(
     name: str,
     format: str = "logfmt",
     level: str = "info",
-    stream: TextIO | int | None = None,
+    stream: TextIO | int | BackgroundWriter | None = None,
 ) -> None:
     """Set up the log of the process `name`, on standard error by default. Can be called again."""
     handler = LineHandler(STDERR if stream is None else stream)

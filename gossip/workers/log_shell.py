@@ -20,13 +20,7 @@ from random import SystemRandom
 from typing import Any, Protocol, assert_never
 
 from connserver import telemetry
-from connserver.cluster.activity_page import (
-    ActivityReader,
-    Source,
-    activity_page_path,
-    revoke_leases,
-    watched_workers,
-)
+from connserver.cluster.activity_page import Source
 from connserver.cluster.admin_api.status import NodeUsage
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import ProcessRecord
@@ -44,6 +38,7 @@ from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Decoder, Encoder
 from gossip.wal.diagnostics import describe_write_failure
 from gossip.wal.files import WalFiles
+from gossip.wal.slow_disk import SlowDisk
 from gossip.wal.writer import STATUS_FAILED, WalThread
 from gossip.workers.entry_batches import BATCH_S, EntryBatches
 from gossip.workers.exit_watch import ExitWatch
@@ -55,6 +50,7 @@ from gossip.workers.hang_detection import (
     HangDetection,
 )
 from gossip.workers.multicast import Multicast
+from gossip.workers.pages import WorkerPages
 from gossip.workers.replication import (
     GroupsChanged,
     LogProblem,
@@ -125,6 +121,7 @@ class LogShell:
         boot: int,
         level: int,
         folder: Path,
+        pages: WorkerPages,
         config: ReplicationConfig,
         owner: LogOwner,
         timers: CoalescedTimers,
@@ -163,11 +160,12 @@ class LogShell:
         )
         self._files = opened.files
         self._wal = WalThread(opened.files, self._written_in_thread, self._full_in_thread, self._cannot_write)
+        self._slow_disk = SlowDisk(_cpu_wait_s(os.getpid()))
         self._encoder = Encoder(name)
         self._decoder = Decoder(name)
         # Rule 12: the previous process's leases end before this one sends anything.
-        revoke_leases(folder)
-        self._notes: dict[int, ActivityReader] = {}
+        pages.revoke_leases()
+        self._pages = pages
         hang_s = inf if workers_may_pause else HANG_TIMEOUT_S
         self._hangs = HangDetection(now, hang_s, cpu_wait_s=_cpu_wait_s)
         self._blocked_loops = HangDetection(now, LOOP_TIMEOUT_S, 2 * LOOP_CHECK_INTERVAL_S, _cpu_wait_s)
@@ -193,8 +191,7 @@ class LogShell:
         self._timers.close()
         self._exits.close()
         self._wal.close(clean)
-        for note in self._notes.values():
-            note.close()
+        self._pages.close()
 
     # --- events -----------------------------------------------------------------------------------------
 
@@ -325,28 +322,24 @@ class LogShell:
         now, attached = self._loop.time(), self.workers.attached
         self._timers.set(self._check_workers, now + CHECK_INTERVAL_S, now + CHECK_INTERVAL_S + CHECK_SLACK_S)
         self._wal.rest_if_idle()
-        progress = {group: self._note(group).progress for group in attached}
+        progress = {group: self._pages.of(group, worker.pid).progress for group, worker in attached.items()}
         granted = {group: (worker.pid, progress[group]) for group, worker in attached.items() if worker.grant}
         for group, pid in self._hangs.check(granted, now):
             log.error("worker.hangs", group=group, pid=pid)
-            self._hanging[group] = None if is_suspended(pid) else self._note(group).hanging
+            self._hanging[group] = None if is_suspended(pid) else self._pages.of(group).hanging
             abort_with_traceback(self._loop, pid)
         if now - self._blocked_loops.checked_at >= LOOP_CHECK_INTERVAL_S:
-            for group, pid in self._blocked_loops.check(watched_workers(self._folder, granted), now):
+            self._check_disk(now)
+            for group, pid in self._blocked_loops.check(self._pages.watched_workers(granted), now):
                 log.error("worker.hangs", group=group, pid=pid)
                 abort_with_traceback(self._loop, pid)
         for group, pid in self.machine.detach_stalled(progress, now):
             log.warning("worker.silent", group=group, pid=pid)
             self._flush_soon()
 
-    def _note(self, group: int) -> ActivityReader:
-        if group not in self._notes:
-            self._notes[group] = ActivityReader(activity_page_path(self._folder, group))
-        return self._notes[group]
-
     def _take_source(self, group: int) -> Source | None:
         """Return what has crashed a worker. Nothing has if the worker was suspended."""
-        note = self._note(group)
+        note = self._pages.of(group)
         source = self._hanging.pop(group, note.source)
         note.forget()  # or the next gossip process would report this crash again
         return source
@@ -379,6 +372,13 @@ class LogShell:
     def _written(self, upto: int) -> None:
         self.machine.written(upto, self._loop.time())
         self._flush_soon()
+
+    def _check_disk(self, now: float) -> None:
+        if not self._slow_disk.check(self._wal.delayed_s, _cpu_wait_s(os.getpid()), now):
+            return
+        self.problems[:] = [problem for problem in self.problems if not problem.is_disk_slow]
+        if self._slow_disk.is_slow:
+            self.problems.append(LogProblem("its disk is slow", is_disk_slow=True))
 
     def _disk_full(self, full: bool) -> None:
         log.error("log.disk_full" if full else "log.disk_has_room", folder=str(self._folder))
@@ -425,7 +425,7 @@ class LogShell:
         effects = self.machine.drain(now, boot_clock_ns() / 1e9)
         # Rule 12: a lease must end in shared memory before any message of a later view leaves the node.
         for group, lease in self.machine.host.take_leases().items():
-            self._note(group).set_lease(lease.grant, lease.until)
+            self._pages.of(group).set_lease(lease.grant, lease.until)
         generation = self.machine.host.generation
         for effect in effects:
             match effect:

@@ -86,6 +86,7 @@ class LogProblem(Struct, frozen=True):
 
     text: str
     is_disk_full: bool = False
+    is_disk_slow: bool = False
 
 
 class GroupsChanged(Struct, frozen=True):

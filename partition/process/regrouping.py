@@ -31,12 +31,12 @@ from partition.messages.decoding import read_operation
 from partition.messages.receivers import receiver_of
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT
 from partition.objects.rounds import ROUND, ROUND_LOCAL
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
 from partition.objects.tables.id_ranges import COUNTER, raised_floor
 from partition.versions.plugin_set import (
     CODE,
-    PLUGIN_SET_KIND,
     PluginSet,
     plugin_set_oid,
     read_code,

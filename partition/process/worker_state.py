@@ -27,6 +27,7 @@ from partition.archive.archiver import Archiver
 from partition.objects.groups import GROUPS, groups_in, known_groups
 from partition.objects.memory import MemoryLimit
 from partition.objects.rounds import stored_round
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.process.archived_groups import split_again
 from partition.process.checkpointer import Checkpointer, TakeSnapshot
@@ -34,7 +35,6 @@ from partition.process.load_progress import LoadProgress
 from partition.process.reclaimer import Reclaimer
 from partition.process.state_loading import LoadedState, StateLoader
 from partition.serving.backup import Backup
-from partition.versions.plugin_set import PLUGIN_SET_KIND
 
 EXIT_QUERY_TIMEOUT_S = 1.5
 """Leaves most of a stopping worker's time for the checkpoint."""

@@ -21,6 +21,7 @@ REPLY_TIMEOUT_S: Final = 2.0
 NO_ANSWER: Final = "no gossip process on this host is responding"
 FORECAST_ALERTS: Final[tuple[AlertName, ...]] = (
     "disk-filling",
+    "disk-slow",
     "history-short",
     "group-busy",
     "gateway-busy",

@@ -91,16 +91,17 @@ def run_supervisor(
     """
     from connserver import telemetry
     from connserver.config import Locations
+    from connserver.config.memory_folder import provide_memory_folder
     from connserver.storage.lock import StateLock
     from connserver.supervisor.interface.settings import begin_with
     from connserver.system.event_loop import new_standard_loop
+    from connserver.telemetry.background_writer import BackgroundWriter
 
     locations = Locations(config)
     with (
         StateLock(locations.cluster_dir) as lock,
-        open(
-            locations.log_file("supervisor"), "a", encoding="utf-8", opener=system.open_descriptor
-        ) as stream,
+        open(locations.log_file("supervisor"), "ab", buffering=0, opener=system.open_descriptor) as log_file,
+        provide_memory_folder(locations.cluster_dir),
     ):
         refuse_during_restore(config)
         refuse_renamed_node(config, locations.cluster_dir)
@@ -111,6 +112,7 @@ def run_supervisor(
         refuse_taken_endpoints(config)
         remember_file(config, locations.cluster_dir)
         first = config.host_nodes[0].name
+        stream = BackgroundWriter(log_file.write, locations.log_spool("supervisor"))
 
         def log_as(config: ClusterConfig) -> None:
             form = config.log.format
@@ -127,6 +129,7 @@ def run_supervisor(
         except Exception as error:
             failure = _report_crash(error, locations)
         finally:
+            stream.flush()
             sys.excepthook = sys.__excepthook__  # telemetry's hook writes to the log, which is about to close
     reporter.end(failure)
     if failure:

@@ -59,7 +59,9 @@ def test_values_are_redacted_in_every_spelling(tmp_path: Path) -> None:
     hide(value)
     texts = [value, repr(value), repr(value.encode()), json.dumps(value), *value.splitlines()]
     logged = prepare({"texts": texts, "bytes": value.encode(), "map": {value: 1}})
-    IncidentFile(tmp_path, "n1").record("n1-1", "\n".join(texts))
+    incidents = IncidentFile(tmp_path, "n1")
+    incidents.record("n1-1", "\n".join(texts))
+    incidents.flush()
     for output in (str(logged), (tmp_path / "incidents-n1.log").read_text()):
         assert "[redacted]" in output and "first" not in output and "second" not in output
 

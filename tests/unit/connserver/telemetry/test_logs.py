@@ -12,7 +12,6 @@ import shlex
 import sys
 import threading
 import warnings
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -20,20 +19,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connserver import telemetry
+from connserver.telemetry.background_writer import MissingLines
 from connserver.telemetry.lines import json_line, logfmt, prepare, scrub, timestamp
-from connserver.telemetry.logs import MissingLines, RateLimited
+from connserver.telemetry.logs import RateLimited
 
 HEAD = {"time": "T", "level": "info", "node": "n1", "process": "w-n1-0", "event": "x.y"}
-
-
-@pytest.fixture(autouse=True)
-def _logging_as_before() -> Iterator[None]:
-    root = logging.getLogger()
-    before = root.handlers[:], root.level, sys.excepthook, threading.excepthook, sys.unraisablehook
-    yield
-    root.handlers[:], level, sys.excepthook, threading.excepthook, sys.unraisablehook = before
-    root.setLevel(level)
-    logging.captureWarnings(False)
 
 
 def configured(**options: Any) -> io.StringIO:

@@ -12,6 +12,7 @@ import pytest
 from connserver.cluster import activity_page
 from gossip.workers.hang_detection import CHECK_INTERVAL_S, HANG_TIMEOUT_S, LATE_S, HangDetection
 from gossip.workers.log_shell import LogShell
+from gossip.workers.pages import WorkerPages
 from partition.kernel.handlers.deadline import Watchdog
 
 
@@ -113,7 +114,8 @@ def test_waiting_for_a_cpu_core_extends_the_timeout(story: Story, waiting_share,
 
 
 def run_checks(folder: Path, times: Iterable[float], attached: dict[int, Mock]) -> Mock:
-    shell = Mock(_folder=folder, _hangs=HangDetection(0), _hanging={}, workers=Mock(attached=attached))
+    pages = WorkerPages(Mock(pages_dir=lambda node: folder), "n1")
+    shell = Mock(_pages=pages, _hangs=HangDetection(0), _hanging={}, workers=Mock(attached=attached))
     shell._blocked_loops = HangDetection(0, 8, 4)
     shell.machine.detach_stalled.return_value = []
     for now in times:
@@ -126,6 +128,7 @@ def run_checks(folder: Path, times: Iterable[float], attached: dict[int, Mock]) 
 def test_a_request_is_not_blamed_for_a_suspended_worker(monkeypatch, tmp_path, is_stopped) -> None:
     monkeypatch.setattr("gossip.workers.log_shell.is_suspended", lambda pid: is_stopped)
     monkeypatch.setattr("gossip.workers.log_shell.abort_with_traceback", Mock())
+    activity_page.ActivityWriter(activity_page.activity_page_path(tmp_path, 0)).enter(7, 8, 9)
     shell = run_checks(tmp_path, [1, 2, 3], {0: Mock()})
     assert (LogShell._take_source(shell, 0) is None) == is_stopped
 
