@@ -11,6 +11,7 @@ for Linux, and are multiplied by `system.IMPORT_TIME_FACTOR` where they are used
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Literal
 
 from connserver import client_constants
 from connserver.util.backoff import Backoff
@@ -20,7 +21,8 @@ from connserver.util.backoff import Backoff
 class Limits:
     """Limits for a gateway's clients. Sizes are in bytes and times in milliseconds.
 
-    * `worker_memory_mb`: the data of one worker process, in MiB; 0 for no limit.
+    * `worker_memory_mb`: the data of one worker process, in MiB; 0 for no limit, and "auto" for a share of
+      the machine.
     * `logins_per_minute`, `new_users_per_hour`: per client address; 0 for no limit. The whole allowance can
       be used in one burst, which lets all `connections_per_address` log in after a restart.
     """
@@ -38,7 +40,7 @@ class Limits:
     connections: int = 65_536
     connections_per_address: int = 1_024
     requests_in_flight: int = 128
-    worker_memory_mb: int = 0
+    worker_memory_mb: int | Literal["auto"] = 0
     logins_per_minute: int = 1_200
     new_users_per_hour: int = 1_200
 

@@ -45,6 +45,7 @@ from connserver.protocol.records import replace
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
+from connserver.runtime.worker_memory import worker_memory_mb
 from connserver.storage.ownership import ArchiveAccess
 from connserver.system import IMPORT_TIME_FACTOR
 from connserver.system.event_loop import busy_clock
@@ -115,6 +116,7 @@ class Worker:
     ) -> None:
         self._loop = loop
         self._options = options
+        self._incidents = IncidentFile(options.locations.log_dir, options.node)
         self._config = options.config
         self._group = options.group
         self._dispatcher: ref[Dispatcher] | None = None
@@ -179,16 +181,18 @@ class Worker:
         self._plugin_loader = PluginLoader(self._loop, self._plugins)
         self._listen()
 
+    def _page_path(self) -> Path:
+        return activity_page_path(self._options.locations.pages_dir(self._options.node), self._group)
+
     def _report_native_crash(self, folder: Path) -> None:
         """Add the native stack of the previous worker's crash to the incident of its handler."""
-        page = activity_page_path(folder, self._group)
+        page = self._page_path()
         frames = stacks.take_over(folder / f"w-{self._group}.stack", page)
         if not frames:
             return
-        incidents = IncidentFile(self._options.locations.log_dir, self._options.node)
         text = "\n".join([f"a worker crashed in the native function {frames[0]}", *frames])
         handler = unfinished_handler(page)
-        incidents.report(text, incident_of(handler[2]) if handler else "")
+        self._incidents.report(text, incident_of(handler[2]) if handler else "")
 
     def _listen(self) -> None:
         """Listen, as soon as the port is free: the process that this one replaces may still use it."""
@@ -285,8 +289,8 @@ class Worker:
             node=options.node,
             group=self._group,
             plugins=self._plugins,
-            incidents=IncidentFile(options.locations.log_dir, options.node),
-            note=ActivityWriter(activity_page_path(options.locations.node_dir(options.node), self._group)),
+            incidents=self._incidents,
+            note=ActivityWriter(self._page_path()),
             send=self._listener.send,
             boot=self._boot,
             route=self._routes.entry,
@@ -670,7 +674,7 @@ def main(options: ProcessOptions) -> int:
     """Run a worker until it is stopped; returns the exit status of the process."""
     loop = create_process_loop()
     ignore_core_count(loop)
-    memory = ProcessMemory(options.config.limits.worker_memory_mb, f"group {options.group}")
+    memory = ProcessMemory(worker_memory_mb(options.config), f"group {options.group}")
     end_after_exceptions(loop, memory.remove_limit)
     end_after_memory_errors(memory.remove_limit)
     worker = Worker(loop, options, memory)

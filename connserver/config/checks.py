@@ -369,7 +369,8 @@ def _check_connection_limit(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _check_memory_limit(config: ClusterConfig) -> Iterator[Problem]:
-    if 0 < config.limits.worker_memory_mb < MIN_WORKER_MB:
+    limit = config.limits.worker_memory_mb
+    if limit != "auto" and 0 < limit < MIN_WORKER_MB:
         yield Problem(
             ("limits", "worker_memory_mb"),
             f"worker_memory_mb must be at least {MIN_WORKER_MB}, or 0 for no limit",

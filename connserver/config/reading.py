@@ -127,7 +127,7 @@ class Reader:
             rules = tuple(extra)
         origin = get_origin(hint)
         if origin in (Union, UnionType):
-            return self._union(get_args(hint), value)
+            return self._union(get_args(hint), value, rules)
         if origin is Literal:
             return _choice(get_args(hint), value)
         if origin is tuple:
@@ -142,10 +142,12 @@ class Reader:
             _check_rule(rule, value)
         return value
 
-    def _union(self, options: tuple[Any, ...], value: Any) -> Any:
-        """Convert to `Path | None`, or to one of a word and a list, by the type of the value."""
+    def _union(self, options: tuple[Any, ...], value: Any, rules: tuple[Any, ...]) -> Any:
+        """Convert to `Path | None`, or to a word or else a list or integer, by the type of the value."""
+        if int in options and not isinstance(value, str):
+            return self._value(Annotated[int, *rules], value)
         wants_list = isinstance(value, list)
-        options = tuple(option for option in options if option is not NoneType)
+        options = tuple(option for option in options if option not in (NoneType, int))
         if len(options) == 1:
             return self._value(options[0], value)
         for option in options:

@@ -8,6 +8,7 @@ from pathlib import Path
 from connserver import system
 from connserver.config import ClusterConfig
 from connserver.plugin.editions import describe_newest
+from connserver.runtime.worker_memory import worker_memory_mb
 from partition.declared.legacy import reload_notes
 from partition.versions.version_manager import new_version_manager
 
@@ -27,7 +28,7 @@ def load_as_workers_do(
         for group in range(config.cluster.partition_groups)
     }
     system.limit_library_threads()
-    limit = config.limits.worker_memory_mb << 20
+    limit = worker_memory_mb(config) << 20
     empty = system.used_memory()
     notes: set[str] = set()
     for group in group_by_plugin_set.values():

@@ -13,9 +13,6 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from connserver.runtime.free_space import total_memory
-from connserver.runtime.memory_needs import suitable_limit
-
 COMMON: Final = {
     "cluster.toml": "cluster.toml",
     "README.md": "README.md",
@@ -158,7 +155,6 @@ class Game:
     logins: str = ANONYMOUS
     command: str = "cs-cluster"
     """How the developer invokes the command line from the game's directory."""
-    worker_memory_mb: int = 0
 
     def fill(self, text: str) -> str:
         """Replace the placeholders in a file's content or path."""
@@ -166,7 +162,6 @@ class Game:
             "GAME_NAME": self.name,
             "GAME_MODULE": self.name.replace("-", "_"),
             "GAME_LOGINS": self.logins,
-            "GAME_MEMORY": str(self.worker_memory_mb),
             "CS_CLUSTER_COMMAND": self.command,
             "GATEWAY_PORT": str(self.gateway_port),
             "GATEWAY_2": str(self.gateway_port + 1),
@@ -177,11 +172,7 @@ class Game:
 
 def scaffold(game: Game, folder: Path, template: str = "gems") -> list[Path]:
     """Create a game's folder from one of GAMES, and return its files. Raises FileExistsError."""
-    game = replace(
-        game,
-        logins=LOGINS.get(template, ANONYMOUS),
-        worker_memory_mb=suitable_limit(total_memory()[0], workers=3),
-    )
+    game = replace(game, logins=LOGINS.get(template, ANONYMOUS))
     written = _write({**COMMON, **GAMES[template]}, game, folder)
     for source, target in CLIENT_FILES.items():
         path = folder / target

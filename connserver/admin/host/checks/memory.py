@@ -22,6 +22,7 @@ from connserver.runtime.memory_needs import (
     suggested_limit,
     suitable_limit,
 )
+from connserver.runtime.worker_memory import worker_memory_mb
 from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def memory_warnings(config: ClusterConfig) -> list[str]:
     _, total, scope = usable_memory()
     sizes = _stored_sizes(config) if _is_worth_reading(config, total) else {}
     local = [sizes[group] for node in config.host_nodes for group in groups_on(config, node.name, sizes)]
-    limit = config.limits.worker_memory_mb << 20
+    limit = worker_memory_mb(config) << 20
     warnings = [*limit_warnings(sizes, limit), *host_warnings(local, total, scope)]
     if warnings:
         return warnings
@@ -54,7 +55,7 @@ def limit_advice(config: ClusterConfig) -> str:
     groups = current_group_count(config)
     workers = sum(len(groups_on(config, node.name, range(groups))) for node in config.host_nodes)
     total, scope = total_memory()
-    limit = config.limits.worker_memory_mb
+    limit = worker_memory_mb(config)
     if not workers or is_protective(limit << 20, total, workers):
         return ""
     problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
