@@ -72,6 +72,7 @@ from gossip.wal.diagnostics import advice, failure
 from gossip.web_files import WebFileSync
 from gossip.workers import crash_notes
 from gossip.workers.log_shell import LOG_TOPIC, LogShell
+from gossip.workers.pages import WorkerPages
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged
 
 EARLY_TICK, LATE_TICK = 0.7, 1.7
@@ -174,6 +175,7 @@ class Daemon:
             boot=startup.boot,
             level=startup.level,
             folder=folder.path,
+            pages=WorkerPages(locations, node),
             config=replication,
             owner=self,
             timers=self._timers,
@@ -401,7 +403,7 @@ class Daemon:
                 case Place(cluster_id, groups, level, wanted, since):
                     self._logs.place(cluster_id, groups, level, wanted, since)
                 case ForgetCrash(crash):
-                    crash_notes.forget(self._folder.path, crash)
+                    crash_notes.forget(self._options.locations.pages_dir(self._options.node), crash)
                 case GatewayStuck(name, pid):
                     # The kernel would keep giving it a share of the new connections to the domain.
                     if self._options.config.https.domain:

@@ -105,6 +105,7 @@ WarningAlertName = Literal[
     "node-log",
     "log-lines-lost",
     "disk-low",
+    "disk-slow",
     "disk-filling",
     "history-short",
     "memory-low",

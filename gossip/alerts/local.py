@@ -14,6 +14,13 @@ from gossip.membership.membership import Membership
 from gossip.workers.replication import LogProblem
 from gossip.workers.worker_processes import WorkerProcesses, worker_name
 
+SLOW_DISK = (
+    "This machine's disk is slow or stalls, so players wait for replies, and matches that store changes "
+    "freeze. Stop other programs that use the disk, check your provider's IOPS limit and snapshots, or move "
+    'to a faster disk. `durability = "process"` in `[replication]` avoids most waits, but a power failure '
+    "can then lose acknowledged changes."
+)
+
 
 def local_alerts(
     membership: Membership,
@@ -57,6 +64,8 @@ def _host(
         yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with `cs-cluster up`.")
     if reports.low_disk and not any(problem.is_disk_full for problem in disk_problems):
         yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
+    if any(problem.is_disk_slow for problem in disk_problems):
+        yield Alert("disk-slow", f"node:{reports.host_node}", SLOW_DISK)
     if reports.low_memory:
         yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
 
@@ -123,7 +132,8 @@ def _logs(
     node: str, positions: Sequence[GroupPosition], disk_problems: Sequence[LogProblem]
 ) -> Iterable[Alert]:
     for problem in disk_problems:
-        yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {problem.text}.")
+        if not problem.is_disk_slow:
+            yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {problem.text}.")
     for row in positions:
         if row.problem:
             yield Alert("group-log", f"group:{row.group}", f"{row.problem} (on {node})")

@@ -19,6 +19,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from math import inf
 from queue import Empty, SimpleQueue
 from threading import Thread
 
@@ -26,6 +27,7 @@ from connserver.system import times_waited
 from gossip.consensus.protocol import Write
 from gossip.wal.diagnostics import describe_write_failure
 from gossip.wal.files import WalFiles
+from gossip.wal.slow_disk import NOTICEABLE_S
 
 SLOW_WRITE_S = 0.005
 """A write that blocks for longer than this, a quarter of the heartbeat interval, is slow."""
@@ -79,6 +81,8 @@ class WalThread:
         self._space_checked_at = float("-inf")
         self._reported_full = False  # the last value of files.full that was reported
         self._waiting_upto = 0  # the last write for which the disk has no space; 0: none
+        self._delay = (0.0, inf)
+        """The total time of the noticeable writes that have ended, and when the running one began."""
         self._thread = Thread(target=self._run, name="wal", daemon=True)
         self._thread.start()
 
@@ -130,6 +134,13 @@ class WalThread:
         elif now - self._quiet_since >= IDLE_SYNC_S and not files.at_rest and not files.power:
             self.submit(REST)
 
+    @property
+    def delayed_s(self) -> float:
+        """The total time of the writes that have taken NOTICEABLE_S or longer, including a running one."""
+        total_s, began = self._delay
+        running_s = self._clock() - began
+        return total_s + running_s if running_s >= NOTICEABLE_S else total_s
+
     def close(self, clean: bool = True) -> None:
         """Write what is left, then close the files."""
         self._clean = clean
@@ -168,7 +179,9 @@ class WalThread:
             records = tuple(record for write in writes for record in write.records)
             sync = any(write.sync for write in writes)
             began, waited = self._clock(), self._waited()
+            self._delay = (self._delay[0], began)
             self._files.append(records, sync)
+            self._delay = (self.delayed_s, inf)
             if not sync:
                 self._note_duration(began, waited)
             self._waiting_upto = max(write.upto for write in writes)

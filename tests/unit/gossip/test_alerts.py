@@ -123,6 +123,7 @@ def test_a_full_disk_is_one_alert_in_the_place_of_the_warning() -> None:
     for problems, expected in (
         ([LogProblem("no room", is_disk_full=True)], ["node-log"]),
         ([LogProblem("a segment is missing")], ["disk-low", "node-log"]),
+        ([LogProblem("slow", is_disk_slow=True)], ["disk-low", "disk-slow"]),
         ([], ["disk-low"]),
     ):
         mesh.hosts["n2"].machine.disk_problems = problems

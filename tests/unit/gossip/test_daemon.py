@@ -145,7 +145,7 @@ def test_closed_logs_do_nothing_more(tmp_path: Path) -> None:
     loop, owner = new_standard_loop(), Mock()
     loop.set_exception_handler(owner.exception)
     logs = LogShell(
-        loop, "demo", "n1", 1, 1, KNOWN, tmp_path, ReplicationConfig(), owner, CoalescedTimers(loop)
+        loop, "demo", "n1", 1, 1, KNOWN, tmp_path, Mock(), ReplicationConfig(), owner, CoalescedTimers(loop)
     )
     logs.place("a" * 16, {0: ("n1", "n2", "n3")}, KNOWN, {}, {})
     logs.close(clean=False)
