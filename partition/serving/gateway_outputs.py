@@ -170,8 +170,7 @@ class GatewayOutputs:
         due = now - self._receipts_at >= RECEIPT_INTERVAL_S and self._receipts.pending
         if entry is None and not due:
             return None
-        if due:
-            self._receipts_at = now
+        self._receipts_at = now
         if entry is None:
             entry = Entry([])
         receipts = self._receipts.take()

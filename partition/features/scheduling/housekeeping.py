@@ -34,6 +34,9 @@ SHARE_TICK_S = 0.01
 SHARE_ENTRY_S = 0.05
 """How much earlier a pass may start to share a tick, or a log entry, that happens anyway."""
 
+SMALL_PASS = 32
+"""Fewer snapshots cost less than a flush of the disk, so they join any entry after MIN_INTERVAL_S."""
+
 OBJECTS_PER_TICK = 1_024
 """One tick of a pass writes this many objects, and more only while it has time."""
 
@@ -89,8 +92,7 @@ class DelayedWrites:
         """Start a pass if it is time, or continue one."""
         turn = self._turn
         if not self._is_writing:
-            early_s = SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S
-            if turn.now < self._due - early_s:
+            if turn.now < self._due - self._early_s():
                 return
             self._start_pass()
         if self._has_views_left:
@@ -104,6 +106,14 @@ class DelayedWrites:
         # Views that change faster than they are written must not hold up the next pass of transient fields.
         continues_views = self._has_views_left and turn.now < self._due
         self._is_writing = bool(self._partitions) or continues_views
+
+    def _early_s(self) -> float:
+        """Return how long before it is due a pass may start."""
+        if not self._turn.has_changes:
+            return SHARE_TICK_S
+        unsaved = self._transients.unsaved
+        is_small = len(unsaved) < SMALL_PASS and sum(map(len, unsaved.values())) < SMALL_PASS
+        return WRITE_INTERVAL_S - MIN_INTERVAL_S if is_small else SHARE_ENTRY_S
 
     def _start_pass(self) -> None:
         self._started_at = self._turn.now
