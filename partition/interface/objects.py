@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple
 
 from connserver.cluster.messages import Image
 from connserver.plugin.package import Files, unpack
-from partition.objects.schema.kinds import NAME, TIMER, USER
+from partition.objects.schema.kinds import NAME, PLUGIN_SET_KIND, TIMER, USER
 from partition.objects.schema.masking import MASK, Masking
 from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, read_fields, readable
-from partition.versions.plugin_set import CODE, PLUGIN_SET_KIND, PluginSet, read_code
+from partition.versions.plugin_set import CODE, PluginSet, read_code
 
 __all__ = [
     "MASK",

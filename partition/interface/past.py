@@ -12,12 +12,12 @@ from connserver.errors import ClusterError
 from connserver.world.declarations import AVATAR_OF
 from partition.features.administration.objects import describe_object
 from partition.features.sessions.auth.roles import USER_ROLE
-from partition.objects.schema.kinds import USER
+from partition.objects.schema.kinds import PLUGIN_SET_KIND, USER
 from partition.objects.schema.masking import Masking
 from partition.objects.search.text_search import TextSearch
 from partition.objects.stored_form import readable
 from partition.versions.compatibility.declarations import Declarations
-from partition.versions.plugin_set import PLUGIN_SET_KIND, PluginSet
+from partition.versions.plugin_set import PluginSet
 
 __all__ = ["PLUGIN_SET_KIND", "USER_ROLE", "StoredOutline", "TextSearch", "describe_object", "read_outline"]
 

@@ -6,7 +6,8 @@ of that as a `Turn`, which `partition.serving.commit_queue` holds until it is sa
 
 Invariants:
 
-* All changes of a turn form one log entry, and no output leaves before that entry has committed.
+* All changes of a turn form one log entry, and no output leaves before that entry has committed, except
+  through `partition.serving.early_outputs`.
 * The entry also has the turn's outputs, so that the next primary can deliver a reply whose changes have
   committed. UNLOGGED_OUTPUTS, such as state updates, are left out.
 * A turn without images has no entry. If it reveals state, it `needs_barrier`: a primary that was deposed
@@ -161,6 +162,11 @@ class TurnBuilder(Struct):
         )
         return bool(sends or self._after_commit or self.is_due)
 
+    @property
+    def batches(self) -> Iterable[OutputBatch]:
+        """The turn's outputs so far."""
+        return self._outputs.values()
+
     def outputs_for(self, gateway: int) -> OutputBatch | None:
         """The turn's outputs to a gateway so far."""
         return self._outputs.get(gateway)
@@ -273,7 +279,7 @@ class TurnBuilder(Struct):
         """Return the finished turn and begin the next one."""
         if self._postponed is not None:
             self.send_postponed()
-        outputs = list(self._outputs.values())
+        outputs = [batch for batch in self._outputs.values() if batch.kinds]
         if self.absent_gateways:
             outputs = [batch for batch in outputs if batch.gateway not in self.absent_gateways]
         entry = None

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import takewhile
 
 from msgspec import Struct
 
@@ -198,6 +199,11 @@ class CommitQueue:
             released.append((held.op, held.turn))
             self._held.popleft()
         return released
+
+    def held_after(self, known: Turn | None) -> list[Turn]:
+        """The held turns that were added after `known`, oldest first."""
+        turns = (held.turn for held in reversed(self._held))
+        return list(takewhile(lambda turn: turn is not known, turns))[::-1]
 
     def outputs_for(self, gateway: int) -> list[OutputBatch]:
         """The outputs for this gateway in the turns that are held back."""

@@ -6,7 +6,7 @@ turn (group commit). No request waits on a timer: batches form only while a comm
 is busy.
 
 Invariant: outputs, outbox messages, cursors, archived images and snapshots are sent only after their entry
-has committed.
+has committed. `early_outputs` has the exception.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from partition.objects.tables.image_tables import ImageSnapshot
 from partition.serving.commands.waiting_commands import COMMAND_WAIT_S, WaitingCommand
 from partition.serving.commit_queue import CommitQueue, Released
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
+from partition.serving.early_outputs import EarlyOutputs
 from partition.serving.end_of_turn import EndOfTurn
 from partition.serving.entry_encoding import EntryEncoder, causes_of
 from partition.serving.gateway_outputs import GatewayOutputs
@@ -132,6 +133,7 @@ class Primary:
         self.group = group
         self._split_off = split_off
         self.queue = CommitQueue(applied, applied, has_lease)
+        self._early_outputs = EarlyOutputs(group, self.queue)
         self.draining = False
         self._encoder = EntryEncoder()
         self._loop: Loop = loop
@@ -412,6 +414,7 @@ class Primary:
         turn = self._finish_turn()
         if not turn.empty:
             self.enqueue(turn)
+        self._early_outputs.turn_ended()
 
     def end_large_turn(self) -> None:
         """End the current turn if its entry is large."""
@@ -444,6 +447,8 @@ class Primary:
         if token:
             self._log.request_barrier(token)
         self._release_all(self.queue.ready())
+        for outputs in self._early_outputs.take(now):
+            self._streams.outputs(outputs, self._view, self.queue.commit, now)
         self._intake.arrivals_s = 0.0
         if self._requests.windows.in_flight:
             self._requests.unblock()

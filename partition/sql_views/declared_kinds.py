@@ -18,7 +18,7 @@ from connserver.protocol.ids import PartitionId, from_bigint, object_id, partiti
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW
-from partition.objects.schema.kinds import USER, Kind
+from partition.objects.schema.kinds import PLUGIN_SET_KIND, USER, Kind
 from partition.objects.stored_form import readable
 from partition.sql_views.definitions import View, define_view
 from partition.sql_views.names import sql_names
@@ -26,7 +26,6 @@ from partition.versions.loading import LoadedPlugins, PluginLoader
 from partition.versions.plugin_set import (
     CODE,
     CODE_LOCAL,
-    PLUGIN_SET_KIND,
     PluginSet,
     code_in,
     plugin_set_oid,

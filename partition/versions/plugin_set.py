@@ -19,11 +19,11 @@ from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
 from partition.kernel.system_objects import Fields, SystemObjects
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
 from partition.versions.compatibility.fixed_options import RETENTIONS, FixedOptions
 
-PLUGIN_SET_KIND = "cs.plugins"
 CODE = "cs.plugin-code"
 
 PLUGIN_SET_LOCAL = 0x4_0000

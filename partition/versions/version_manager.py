@@ -47,6 +47,7 @@ from connserver.protocol.ids import Groups
 from connserver.protocol.records import convert
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.groups import known_groups
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions import dry_run
@@ -65,7 +66,6 @@ from partition.versions.loading import (
 )
 from partition.versions.planning import PlanInput, PlannedChange, PluginChange
 from partition.versions.plugin_set import (
-    PLUGIN_SET_KIND,
     AttachedPlugin,
     PluginSet,
     Version,

@@ -48,6 +48,19 @@ class OutputBatch(Row):
     answers: list[int]
     bodies: list[bytes]
 
+    def add(self, targets: list[int], kind: int, answer: int, body: bytes) -> None:
+        """Append an output."""
+        self.targets.append(targets)
+        self.kinds.append(kind)
+        self.answers.append(answer)
+        self.bodies.append(body)
+
+    def take_from(self, start: int) -> list[tuple[list[int], int, int, bytes]]:
+        """Remove the outputs from this index on, and return them as arguments for `add`."""
+        columns = self.targets[start:], self.kinds[start:], self.answers[start:], self.bodies[start:]
+        del self.targets[start:], self.kinds[start:], self.answers[start:], self.bodies[start:]
+        return list(zip(*columns, strict=True))
+
 
 class Patch(Row):
     """A binary delta against an object's previous image, which has `length` bytes.

@@ -9,7 +9,7 @@ These operations are not logged, and can be lost in a failover.
 
 from __future__ import annotations
 
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.watch_rooms import is_watch_room
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.room import Room
@@ -32,6 +32,7 @@ class Views:
         self._sessions = sessions
         self._rooms = rooms
         self._store = outcomes.dispatcher.store
+        self._dispatcher = outcomes.dispatcher
         self._router = router
         outcomes.handle(SetView, self._set)
         router.handle(SetUserView, self._set_in_sessions)
@@ -88,3 +89,4 @@ class Views:
         view = viewer.last_set.view if request.is_echo and viewer.last_set is not None else request.view
         if viewer.view != view:
             self._rooms.set_view(room, viewer, view)
+            self._dispatcher.called_partitions.add(partition_of(room.oid))

@@ -43,7 +43,7 @@ from partition.kernel.handlers.incidents import Incidents
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.methods import Method, MethodTable
 from partition.kernel.handlers.payments import SEED_BITS, PaymentDiffers, mark_payment
-from partition.kernel.handlers.policies import TIMER
+from partition.kernel.handlers.policies import REAL_TIME, ROOM_INPUT, TIMER, Policy
 from partition.kernel.handlers.targets import NOBODY, UndeclaredKind, open_target
 from partition.kernel.signals import Signal
 from partition.messages.callers import Caller
@@ -98,6 +98,9 @@ class BaseDispatcher(ABC):
         """How far world time is ahead of `now`."""
         self.runs = 0
         """How many callbacks have been executed."""
+        self.called_partitions: set[int] = set()
+        """Where something besides a tick or an input may have changed what clients see without storing it.
+        `partition.serving.early_outputs` takes them after each turn."""
         self.times = CallbackTimes()
         self.seconds_by_object: defaultdict[int, float] | None = None
         """The handlers' time, which is collected only while the worker is busy."""
@@ -362,6 +365,7 @@ class BaseDispatcher(ABC):
             review = partial(self.payment_step.emit, invocation, context, outcome)
             outcome.images = transaction.finish(self.memory, demand, begun=policy.is_begun, review=review)
             caller = outcome.caller = context.caller
+        self._note_call(policy, transaction.partition)
         if transaction.borrowed:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
@@ -369,6 +373,12 @@ class BaseDispatcher(ABC):
         if self.causes is None:
             return outcome
         return self._record_run(outcome, caller, context.method, targets)
+
+    def _note_call(self, policy: Policy, partition: int) -> None:
+        """Keep `called_partitions` up to date after a handler has run."""
+        is_real_time = policy is REAL_TIME or policy is ROOM_INPUT
+        if not is_real_time and partition in self.store.unsaved_transients:
+            self.called_partitions.add(partition)
 
     def _record_run(
         self, outcome: Outcome, caller: Caller, method: Method, targets: Iterable[Object]

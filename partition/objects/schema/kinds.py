@@ -56,6 +56,9 @@ TRANSIENT, TRANSIENT_PART = "cs.transient", "cs.transient.part"
 TIME = "cs.time"
 """The kind of the object that records when a group last ran."""
 
+PLUGIN_SET_KIND = "cs.plugins"
+"""The kind of the object that names a group's plugins and their versions."""
+
 REQUIRED: Any = NO_DEFAULT
 """Marks a field without a default."""
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from connserver.admin.plugins import rollout
+from connserver.cluster.messages import OutputKind
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.ledger.merging import Merge
@@ -19,6 +20,7 @@ from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
 from partition.kernel.waiting.timer_order import TimerOrder
 from partition.objects.store import Store
+from partition.serving.early_outputs import _LateCommit
 from partition.versions.compatibility.pending_work import WorkScan
 
 RECORDED = Path(__file__).with_name("recorded")
@@ -76,6 +78,9 @@ MUTATIONS = {
     "losses_not_listed": Mutation((Executor, "list_lost", lambda *_, **__: None), "lost in silence"),
     "watchers_not_checked": Mutation((Watches, "_on_change", lambda *_: None), "sees what it may not"),
     "timers_unordered": Mutation((TimerOrder, "holds", lambda *_: False), "has overtaken another"),
+    "uncommitted_changes_shown": Mutation(
+        (_LateCommit, "_is_independent", lambda _, kind, body: kind == OutputKind.STATE), "can still be lost"
+    ),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
 }
 

@@ -34,6 +34,9 @@ class SimulatedPlaces:
 
     log_dir = storage_dir = cluster_dir = Path("/nowhere")
 
+    def pages_dir(self, node: str) -> Path:
+        return self.node_dir(node)
+
     def node_dir(self, node: str) -> Path:
         return Path("/nowhere") / node
 

@@ -17,6 +17,7 @@ from tests.simulation.swarm.features.promises import Promises
 from tests.simulation.swarm.features.realm import Realm
 from tests.simulation.swarm.features.relays import Relays
 from tests.simulation.swarm.features.rooms import Rooms
+from tests.simulation.swarm.features.scores import Scores
 from tests.simulation.swarm.features.sessions import Sessions
 from tests.simulation.swarm.features.sieges import Sieges
 from tests.simulation.swarm.features.trades import Trades
@@ -47,6 +48,7 @@ FEATURES = (
     Villages,
     Sieges,
     Undo,
+    Scores,
 )
 
 RESTORE_FEATURES = (Access, Backups, Orders)

@@ -12,6 +12,7 @@ from . import (
     realm,
     relays,
     rooms,
+    scores,
     sieges,
     trades,
     updates,
