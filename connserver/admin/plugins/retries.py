@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
 from connserver.admin.polling import retry, until
-from connserver.admin.status import route_of
+from connserver.admin.status import UnknownGroup, route_of
 from connserver.cluster.admin_api.base import Request
 from connserver.errors import OutcomeUnknown, Retryable, StillChecking
 
@@ -59,4 +59,13 @@ def call_with_progress(admin: Admin, group: int, request: Request[T], show: Call
 
 def wait_until_served(admin: Admin, group: int) -> None:
     """Wait up to FAILOVER_TIMEOUT_S for a group to have a primary."""
-    until(admin.clock, lambda: route_of(admin, group).state == "ready", FAILOVER_TIMEOUT_S)
+
+    def is_served() -> bool:
+        try:
+            return route_of(admin, group).state == "ready"
+        except UnknownGroup:
+            if admin.stamp is None or group >= len(admin.groups):
+                raise
+            return False  # a gossip process that has restarted learns of a split only from a worker's report
+
+    until(admin.clock, is_served, FAILOVER_TIMEOUT_S)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from connserver.admin.plugins.change import Change, parse_groups
 from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
+from connserver.admin.plugins.retries import wait_until_served
 from connserver.admin.plugins.rollout import roll_out
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, DeliversAgain, OutcomeUnknown, Retryable
@@ -143,6 +144,17 @@ def test_a_warning_of_several_groups_is_reported_once() -> None:
     cluster = PluginCluster(toys="d")
     cluster.plan_extras = {"warnings": ["nothing is solid"]}
     assert roll_out(cluster, DETACH, BOTH_GROUPS).warnings == ["nothing is solid"]
+
+
+def test_a_group_is_awaited_if_a_restarted_node_does_not_know_of_its_split_yet() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.stamp = cluster.read_stamp()
+    both, cluster.first_partitions = cluster.first_partitions, (0,)
+    cluster.clock.sleep = lambda seconds: setattr(cluster, "first_partitions", both)
+    wait_until_served(cluster, 1)
+    assert cluster.first_partitions == both
+    with pytest.raises(ClusterError, match="there is no partition group 2"):
+        wait_until_served(cluster, 2)
 
 
 def test_dead_nodes_are_ignored() -> None:
