@@ -4,7 +4,7 @@
 
 An archiver writes 500 changed objects at a time. With several groups the changes go to `newer` first, and
 every fifth write ends a round, which moves them to `objects`. Prints PostgreSQL's CPU time and WAL bytes per
-changed object, and the longest move. `history.py` measures the worker's cost of history.
+changed object, and the longest move.
 """
 
 from __future__ import annotations

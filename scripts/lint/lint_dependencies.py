@@ -24,7 +24,7 @@ EXTRAS = {
 }
 """The packages and modules that may import an extra's libraries."""
 STANDARD = {*sys.stdlib_module_names, "_typeshed", "compression"}  # `compression` is new in Python 3.14
-COMPETITORS = {"grpc", "nats", "wsproto"}
+COMPETITORS = {"grpc", "nats"}
 """Libraries that benchmarks compare ConnServer with. They are installed manually."""
 
 

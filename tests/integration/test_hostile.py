@@ -1,21 +1,16 @@
-"""Thousands of random invalid frames in each encoding, while another client must still be served.
-
-`scripts/bench/hostile` generates the frames, and has a longer version that measures memory and latency.
-"""
+"""Thousands of random invalid frames in each encoding, while another client must still be served."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from collections.abc import Iterator
-from importlib.machinery import SourceFileLoader
-from importlib.util import module_from_spec, spec_from_loader
-from types import ModuleType
 from typing import Any
 
 import pytest
 
-from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.invalid_frames import Run
 from tests.support.voices import Voice, login
 
 pytestmark = pytest.mark.integration
@@ -31,17 +26,6 @@ def cluster() -> Iterator[Cluster]:
         wait_for("a call to succeed", started.serves)
         yield started
         assert started.down() == 0
-
-
-@pytest.fixture(scope="module")
-def generator() -> ModuleType:
-    """The module scripts/bench/hostile, which has no suffix."""
-    loader = SourceFileLoader("hostile_generator", str(ROOT / "scripts" / "bench" / "hostile"))
-    spec = spec_from_loader(loader.name, loader)
-    assert spec is not None
-    module = module_from_spec(spec)
-    loader.exec_module(module)
-    return module
 
 
 class Witness(threading.Thread):
@@ -71,10 +55,10 @@ def pids(cluster: Cluster) -> list[tuple[Any, ...]]:
     return sorted((row["name"], row["pid"], row["restarts"]) for row in cluster.status()["processes"])
 
 
-def test_invalid_frames_affect_only_their_senders(cluster: Cluster, generator: ModuleType) -> None:
+def test_invalid_frames_affect_only_their_senders(cluster: Cluster) -> None:
     before = pids(cluster)
     host, port = cluster.gateways[0]
-    run = generator.Run(f"{host}:{port}", FRAMES, seed=11)
+    run = Run(f"{host}:{port}", FRAMES, seed=11)
 
     async def all_lanes() -> None:
         await asyncio.gather(*[run.lane(number) for number in range(LANES)])

@@ -35,21 +35,20 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
 
 def test_the_readme_quotes_the_present_figures() -> None:
     page = (ROOT / "docs" / "performance.md").read_text()
-    rows = [line.split("|")[1:-1] for line in page.splitlines()]
-    cells = {row[0].strip(): [cell.strip() for cell in row[1:]] for row in rows if row}
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines()]
+    matches, writes = [row for row in rows if row[:1] == ["ConnServer"]]
+    cells = {row[0]: row[1:] for row in rows if row}
 
-    cores = cells["`room.input` with the JavaScript library"][0].split()[0]
-    (times_colyseus,) = re.findall(r"ratio varies from ([\d.]+ to [\d.]+\d)", page)
-    write_ms = cells["200 clients, 1,000 writes/s"][1].split("; ")[1].split()[0]
-    (slow_write,) = [row[1] for name, row in cells.items() if name.startswith("[A replicated write]")]
+    cores, times_colyseus = re.findall(r"[\d.]+", matches[2])
+    our_ms, etcd_ms = (cell.split("; ")[1].split()[0] for cell in (writes[2], cells["etcd"][1]))
+    guests = cells["A million guests of the `trade` template"][0].split(" in all")[0]
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
         f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
         f"carries 1,000 players on {cells['1,000'][0]} cores",
-        f"acknowledged in {write_ms} ms (median)",
-        f"or {slow_write} on the slow machine",
         f"resumes {cells['1,000'][-2]} after a worker is killed",
-        f"guests take {cells['Memory'][0].split(',')[0]}",
+        f"in {our_ms} ms (median), and by etcd in {etcd_ms} ms",
+        f"guests take {guests}",
     ):
         assert quoted in readme
 

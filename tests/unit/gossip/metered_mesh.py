@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -22,9 +21,8 @@ BOOT_STEPS = 10
 
 @dataclass
 class Usage:
-    """The CPU time of a gossip process, and what it has received from the other nodes."""
+    """What a gossip process has received from the other nodes."""
 
-    cpu_s: float = 0.0
     messages: float = 0
     size: float = 0
 
@@ -50,7 +48,7 @@ class MeteredMesh(Mesh):
         total = self._total = Usage()
         scenario()
         count = len(self.names)
-        return Usage(total.cpu_s / count, total.messages / count, total.size / count)
+        return Usage(total.messages / count, total.size / count)
 
     # --- scenarios ---
 
@@ -81,25 +79,11 @@ class MeteredMesh(Mesh):
                 self.submit(self.route("n1", group).node, group, bytes(1000))
             self.run(STEP_S)
 
-    def lose_node(self) -> None:
-        """The six seconds after a machine is lost, after which all groups are served again."""
-        self.kill("n2")
-        self.run(6.0)
-        assert self.states("n1")["n2"] == "dead" and set(self.route_states("n1")) == {"ready"}
-
     # --- metering ---
-
-    def _tick(self, host: Host, *, beat: bool) -> None:
-        if beat or min(host.machine.due, host.log.due(self.now)[1]) <= self.now + 1e-6:
-            began = time.thread_time()
-            super()._tick(host, beat=beat)
-            self._total.cpu_s += time.thread_time() - began
 
     def _give(self, host: Host, how: str, sender: Any, message: Any) -> None:
         data = message if isinstance(message, bytes) else encode(message)
         if how != "local":
             self._total.messages += 1
             self._total.size += len(data)
-        began = time.thread_time()
         super()._give(host, how, sender, message if data is message else decode(data))
-        self._total.cpu_s += time.thread_time() - began

@@ -1,39 +1,20 @@
-#!/usr/bin/env python3
-"""Sends invalid input in every encoding to a running local cluster, and measures whether others notice.
+"""Sends random invalid input in every encoding to a gateway, repeatably by a seed.
 
-    ./cs up cluster.toml --detach && .venv/bin/python scripts/bench/hostile [--frames 100000] [--seed 1]
-
-The input is random but repeatable by its seed: too large, incomplete, not UTF-8, long runs of NUL, broken
-XML, DOCTYPE and entities, deep nesting, unknown methods, wrong arguments, half-closed sockets, and clients
-that do not read. Meanwhile another client (the witness) makes 50 valid calls per second. Prints the latency
-of these calls, restarts of processes, growth of the gateway's memory, and the number of each error reply.
-Exit status 1 if the p99 of the witness is 50 ms or more, a process restarted, an error reply is not one of
-the protocol's, or memory grew by more than 20 MiB.
+It is too large, incomplete, not UTF-8, deeply nested or malformed, or has unknown methods or wrong arguments.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import base64
 import json
-import os
 import random
 import struct
-import subprocess
-import sys
-import time
 from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 from connserver.errors import ERROR_CODES
 
-WITNESS_HZ = 50
-LONGEST_P99_MS = 50.0
-GROWTH_KIB = 20 * 1024
-LANES = 16
 FRAMES_A_CONNECTION = 40
 WAIT_S = 2.0
 MOST_REST = 1_000
@@ -237,89 +218,3 @@ class Run:
         self.errors[code] += 1
         if code not in ERROR_CODES and len(self.strange) < 5:
             self.strange.append(part[:200].decode(errors="replace"))
-
-
-async def witness(endpoint: str) -> None:
-    """Make 50 calls per second until standard input ends, and print their times from when each was due.
-
-    Runs in a separate process, so that generating the invalid input does not delay it.
-    """
-    host, _, port = endpoint.rpartition(":")
-    reader, writer = await asyncio.open_connection(host, int(port))
-    writer.write(b'{"msg":"login","user":"witness"}\n')
-    await reader.readuntil(b"\n")
-    ended = asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
-    times: list[float] = []
-    begin = time.perf_counter()
-    while not ended.done():
-        due = begin + len(times) / WITNESS_HZ
-        await asyncio.sleep(max(0.0, due - time.perf_counter()))
-        writer.write(b'{"msg":"ping","id":%d}\n' % (len(times) + 1))
-        await asyncio.wait_for(reader.readuntil(b"\n"), 30)
-        times.append(time.perf_counter() - due)
-    print(json.dumps(times))
-
-
-def status(cluster: str) -> dict[str, Any]:
-    program = str(Path(sys.executable).parent / "cs-cluster")
-    done = subprocess.run(
-        [program, "--cluster", cluster, "status", "--json"], capture_output=True, text=True, check=False
-    )
-    if done.returncode:
-        raise SystemExit(f"{done.stderr.strip()}\nstart it first: ./cs up {cluster} --detach")
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
-
-
-def resident_kib(pid: int) -> int:
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1])
-    raise SystemExit(f"/proc/{pid}/status has no VmRSS")
-
-
-async def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--frames", type=int, default=100_000)
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--cluster", default="cluster.toml")
-    parser.add_argument(
-        "--witness", metavar="ENDPOINT", help="run only the witness, until standard input ends"
-    )
-    options = parser.parse_args()
-    if options.witness:
-        await witness(options.witness)
-        return 0
-    before = status(options.cluster)
-    gateway = next(row for row in before["processes"] if row["role"] == "gateway")
-    warm = Run(gateway["endpoint"], 2_000, options.seed + 1)
-    await asyncio.gather(*[warm.lane(number) for number in range(LANES)])
-    memory = resident_kib(gateway["pid"])
-    run = Run(gateway["endpoint"], options.frames, options.seed)
-    command = [sys.executable, str(Path(__file__)), "--witness", gateway["endpoint"]]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        os.nice(5)  # generating the input must not take processor time from the servers
-        await asyncio.gather(*[run.lane(number) for number in range(LANES)])
-        output, _ = process.communicate()
-    grown = resident_kib(gateway["pid"]) - memory
-    after = status(options.cluster)
-    restarts = sum(row["restarts"] for row in after["processes"]) - sum(
-        row["restarts"] for row in before["processes"]
-    )
-    times = sorted(json.loads(output))
-    p99 = times[int(len(times) * 0.99)] * 1000
-    print(
-        f"seed {options.seed}: {run.sent} invalid messages; witness {len(times)} calls, "
-        f"p50 {times[len(times) // 2] * 1000:.2f} ms, p99 {p99:.2f} ms, max {times[-1] * 1000:.2f} ms"
-    )
-    print(f"restarts {restarts}; memory of the gateway {grown / 1024:+.1f} MiB")
-    print("answers: " + ", ".join(f"{code} {count}" for code, count in run.errors.most_common()))
-    for part in run.strange:
-        print(f"not an error of the protocol: {part}")
-    return int(p99 >= LONGEST_P99_MS or restarts > 0 or grown > GROWTH_KIB or bool(run.strange))
-
-
-if __name__ == "__main__":
-    sys.exit(asyncio.run(main()))
