@@ -72,6 +72,10 @@ class IdleBundles:
         """Record that a bundle changed no replica."""
         self._unchanged.append((sender, messages))
 
+    def forget_unchanged(self) -> None:
+        """Keep no bundle of this turn, because its acknowledgements are incomplete."""
+        self._unchanged.clear()
+
     def begin_heartbeat(self) -> None:
         """Record that every replica publishes its heartbeat in this turn."""
         self._in_heartbeat = True

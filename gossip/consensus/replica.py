@@ -484,7 +484,9 @@ class Replica(Reconfiguration):
         if self._acked is None or message != self._acked:
             self._acked = message
         elif self.writing and self.now - max(self._acked_at, self.writing_since) < self.host.timing.retry:
-            return  # nothing new, and the pending write will trigger an acknowledgement anyway
+            # Nothing new, and the pending write will trigger an acknowledgement, unless the disk has stalled.
+            self.host.note_withheld_ack()
+            return
         self._acked_at = self.now
         self.send(self.primary_of(self.view), self._acked)
         self.promise(self.view, self.now)  # rule 12

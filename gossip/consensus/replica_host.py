@@ -290,6 +290,9 @@ class ReplicaHost:
     def mark_idle(self, group: GroupId) -> None:
         self._marked[group] = None
 
+    def note_withheld_ack(self) -> None:
+        self._idle.forget_unchanged()
+
     def tick_soon(self) -> None:
         self.due = min(self.due, self._now + self._tick_s)
 

@@ -150,6 +150,9 @@ class Host(Protocol):
     def mark_idle(self, group: GroupId) -> None:
         """Flush an unchanged group, to send a heartbeat or acknowledge one."""
 
+    def note_withheld_ack(self) -> None:
+        """Record that this turn's silence must not be repeated as the answer to later heartbeats."""
+
     def count(self, what: str) -> None:
         """Increment a counter, for metrics and the simulator's coverage."""
 

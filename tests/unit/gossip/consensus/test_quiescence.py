@@ -192,3 +192,21 @@ def test_long_timeouts_do_not_become_longer() -> None:
     assert ReplicaTiming(suspicion_ms=60).quiescent_factor == 5
     assert ReplicaTiming(suspicion_ms=500).quiescent_factor == 2
     assert ReplicaTiming(suspicion_ms=5_000).quiescent_factor == 1
+
+
+@pytest.mark.parametrize("delay_ms", [0, 20, 40, 56])
+def test_a_read_while_all_disks_stall_causes_no_view_change(delay_ms: int) -> None:
+    """A backup withholds an acknowledgement that follows its last one closely, but not the later ones."""
+    stage = quiescent()
+    for name in NAMES:
+        stage.hold_disk(name)
+    stage.submit("n1", "b")
+    stage.run(600)
+    for backup in NAMES[1:]:
+        stage.hold("n1", backup)
+    stage.barrier("n1", 1)
+    stage.run(delay_ms)
+    for backup in NAMES[1:]:
+        stage.release("n1", backup)
+    stage.run(600)
+    assert [stage.replica(name).view for name in NAMES] == [0, 0, 0]
