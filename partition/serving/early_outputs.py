@@ -27,6 +27,7 @@ from partition.features.rooms.downtime import TIME_LOCAL
 from partition.features.sessions.auth.roles import USER_ROLE
 from partition.features.states import StoredStates
 from partition.group import Group
+from partition.kernel.stops import STOPS_LOCAL
 from partition.kernel.turn import Turn
 from partition.objects.schema.kinds import PLUGIN_SET_KIND, TIME, TRANSIENT, TRANSIENT_PART
 from partition.serving.commit_queue import CommitQueue
@@ -35,6 +36,8 @@ LATE_S: Final = 0.025
 """A commit is late after this time, which is several times that of a healthy disk."""
 GROUP_WIDE_KINDS: Final = frozenset({StoredStates.KIND, USER_ROLE, TIME, PLUGIN_SET_KIND})
 SNAPSHOT_KINDS: Final = frozenset({TRANSIENT, TRANSIENT_PART})
+TIMESTAMPS: Final = (TIME_LOCAL, STOPS_LOCAL)
+"""The local IDs of the records in which a group regularly notes that it runs."""
 
 _STATE: Final = int(OutputKind.STATE)
 _DATAGRAM: Final = int(OutputKind.DATAGRAM)
@@ -132,7 +135,7 @@ class _LateCommit:
         count = 0
         for image in images:
             count += 1
-            is_timestamp = image.kind == TIME and local_of(image.oid) == TIME_LOCAL  # any entry can have it
+            is_timestamp = image.kind == TIME and local_of(image.oid) in TIMESTAMPS
             if is_timestamp or image.kind in SNAPSHOT_KINDS:
                 continue
             if image.kind in GROUP_WIDE_KINDS:

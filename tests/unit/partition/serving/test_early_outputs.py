@@ -161,6 +161,12 @@ def test_a_room_plays_on_while_an_unrelated_change_waits(match: Match) -> None:
     assert steps == list(range(steps[0], steps[0] + len(steps)))
 
 
+def test_the_groups_own_periodic_records_stop_no_room(match: Match) -> None:
+    match.primary.call("player.earn", CAT)
+    match.primary.worker.group.stops._write()
+    assert datagrams(match.stall()) >= 19
+
+
 def test_a_punctual_commit_releases_everything_itself(match: Match) -> None:
     match.primary.call("player.earn", CAT)
     assert match.stall(LATE_S / 2) == []
