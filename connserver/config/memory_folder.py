@@ -23,6 +23,10 @@ from connserver.util.files import Owner, replace_file
 RECORD: Final = "memory.path"
 PREFIX: Final = "connserver-"
 MIN_FREE_BYTES: Final = 16 << 20
+LOST_FOLDER: Final = (
+    "the cluster's folder in /dev/shm was deleted, as systemd does at a logout, so a stalled disk can now "
+    "cause a failover; restart the cluster, and run it as a service"
+)
 
 
 def memory_folder(cluster_dir: Path) -> Path | None:

@@ -146,8 +146,14 @@ class Reader:
         """Convert to `Path | None`, or to a word or else a list or integer, by the type of the value."""
         if int in options and not isinstance(value, str):
             return self._value(Annotated[int, *rules], value)
+        if int in options:
+            (word,) = (option for option in options if option is not int)
+            try:
+                return self._value(word, value)
+            except InvalidValue as invalid:
+                raise InvalidValue(f"{invalid}, nor an integer without quotes") from None
         wants_list = isinstance(value, list)
-        options = tuple(option for option in options if option not in (NoneType, int))
+        options = tuple(option for option in options if option is not NoneType)
         if len(options) == 1:
             return self._value(options[0], value)
         for option in options:

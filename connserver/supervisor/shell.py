@@ -30,6 +30,7 @@ from connserver.cluster.states import (
     STORAGE,
     WORKER,
 )
+from connserver.config.memory_folder import LOST_FOLDER, is_memory_folder_lost
 from connserver.config.ports import database_port
 from connserver.limits import PROCESS_START_S
 from connserver.runtime.free_space import device_of, disk_full_problem
@@ -149,6 +150,7 @@ class Supervisor:
         self._busy = False  # whether `_handle` is working through `_events`
         self._timer: asyncio.TimerHandle | None = None
         self._rotation = BackgroundRotation()
+        self._is_memory_folder_lost = False
         self._rotation_timer: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         self._reporter: ProcessReporter | None = None
@@ -460,6 +462,7 @@ class Supervisor:
         self._rotation_timer = self._loop.call_later(ROTATION_INTERVAL_S, self._rotate)
         folder = self._locations.log_dir
         self._rotation.start(folder)
+        self._check_memory_folder()
         has_own_disk = device_of(folder) != device_of(self._locations.cluster_dir)  # else the nodes report it
         full = disk_full_problem(folder) if has_own_disk else ""
         if full != self._full_disk:
@@ -471,6 +474,11 @@ class Supervisor:
             folders = [self._locations.cluster_dir, *nodes, folder]
             self._reporter.low_disk = low_disk(folders, self._configs.host.replication.wal_max_bytes)
             self._reporter.low_memory = low_memory()
+
+    def _check_memory_folder(self) -> None:
+        if not self._is_memory_folder_lost and is_memory_folder_lost(self._locations.cluster_dir):
+            self._is_memory_folder_lost = True
+            log.warning("memory_folder.lost", reason=LOST_FOLDER)
 
     def _retry_with_more_memory(self) -> None:
         """Restart the workers that are down for lack of memory, if the host has gained some."""

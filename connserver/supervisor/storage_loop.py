@@ -43,6 +43,7 @@ CHECK_INTERVAL_S: Final = 5.0
 DATA_CHECK_INTERVAL_S: Final = 2.0
 """The interval between checks that the embedded server's data directory still exists."""
 NO_SPACE: Final = os.strerror(errno.ENOSPC)
+NO_SHARED_MEMORY: Final = "could not resize shared memory segment"
 """The C library's text for a full disk. initdb and postgres report one only by printing it."""
 RETRY_S: Final = Backoff(0.25, CHECK_INTERVAL_S)
 """The delay between attempts to reach an external server."""
@@ -133,6 +134,10 @@ class StorageProcess:
             except StorageError as error:
                 # Check the error too: a failed initdb frees its space, so the disk no longer looks full.
                 # PostgreSQL's programs report a full disk only as text.
+                if NO_SHARED_MEMORY in str(error):
+                    raise StorageError(
+                        f"/dev/shm is full; free up space there, or enlarge it: {error}"
+                    ) from None
                 if NO_SPACE not in str(error) and not disk_full_problem(server.state):
                     raise
                 log.error("storage.disk_full", reason=str(error))

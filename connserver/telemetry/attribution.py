@@ -67,6 +67,9 @@ class PrintLogger(io.TextIOBase):
         """The original file descriptor, for programs that a plugin starts."""
         return self._original.fileno()
 
+    def reconfigure(self, **options: object) -> None:
+        """Do nothing: scripts and libraries ask for UTF-8 or line buffering, which this has anyway."""
+
     def writable(self) -> bool:
         """Always true."""
         return True

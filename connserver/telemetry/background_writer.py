@@ -19,6 +19,8 @@ WAIT_S: Final = 0.01
 """How long a caller waits for the disk. It waits only once per stall."""
 MAX_QUEUED: Final = 2_000
 MAX_SPOOL_BYTES: Final = 1 << 20
+URGENT_FACTOR: Final = 2
+"""Urgent text has this many times the room, so that a flood of prints does not displace an error."""
 
 
 class MissingLines:
@@ -48,10 +50,9 @@ class BackgroundWriter:
                 self._take_over(spool)
         threading.Thread(target=self._run, name="log", daemon=True).start()
 
-    @property
-    def is_full(self) -> bool:
+    def is_full(self, *, is_urgent: bool = False) -> bool:
         """Whether `write` would drop its text."""
-        return len(self._queue) >= MAX_QUEUED
+        return len(self._queue) >= MAX_QUEUED * (URGENT_FACTOR if is_urgent else 1)
 
     def write(self, text: bytes, *, is_urgent: bool = False) -> None:
         """Queue text, or count it as lost.
@@ -60,13 +61,13 @@ class BackgroundWriter:
         """
         if os.getpid() != self._pid:  # a process that a plugin has forked lacks the thread
             self._append(text)
-        elif self.is_full:
+        elif self.is_full(is_urgent=is_urgent):
             MissingLines.lost += 1
             self._wait(0)  # in case all earlier calls were interrupted before they woke the thread
         else:
             may_wait = not self._queue and (is_urgent or self._spool is None)
             self._queue.append(text)
-            self._add_to_spool(text)
+            self._add_to_spool(text, MAX_SPOOL_BYTES * (URGENT_FACTOR if is_urgent else 1))
             self._wait(WAIT_S if may_wait else 0)
 
     def flush(self) -> None:
@@ -87,9 +88,9 @@ class BackgroundWriter:
             self._queue.append(unwritten)
             self._wait(0)
 
-    def _add_to_spool(self, text: bytes) -> None:
+    def _add_to_spool(self, text: bytes, max_bytes: int) -> None:
         with self._spool_lock, suppress(OSError):
-            if self._spool is not None and self._queue and self._spooled_bytes < MAX_SPOOL_BYTES:
+            if self._spool is not None and self._queue and self._spooled_bytes < max_bytes:
                 self._spooled_bytes += len(text)
                 self._spool.write(text)
 

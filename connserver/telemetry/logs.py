@@ -184,8 +184,8 @@ class LineHandler(logging.Handler):
         try:
             line = self.format(record) + "\n"
             if isinstance(self._stream, BackgroundWriter):
-                self._report_dropped(self._stream)
                 is_urgent = record.levelno >= logging.ERROR
+                self._report_dropped(self._stream, is_urgent=is_urgent)
                 self._stream.write(line.encode("utf-8", "backslashreplace"), is_urgent=is_urgent)
             elif isinstance(self._stream, int):
                 _write_all(self._stream, line.encode("utf-8", "backslashreplace"))
@@ -200,11 +200,11 @@ class LineHandler(logging.Handler):
         if isinstance(self._stream, BackgroundWriter):
             self._stream.flush()
 
-    def _report_dropped(self, writer: BackgroundWriter) -> None:
-        if writer.is_full:
+    def _report_dropped(self, writer: BackgroundWriter, *, is_urgent: bool) -> None:
+        if writer.is_full(is_urgent=is_urgent):
             self._dropped += 1
-        elif count := self._dropped:
-            self._dropped = 0
+        elif self._dropped and not writer.is_full():
+            count, self._dropped = self._dropped, 0
             _LOG.warning("log.lines_dropped", count=count, reason="the disk did not keep up")
 
 

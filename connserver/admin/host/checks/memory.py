@@ -58,7 +58,10 @@ def limit_advice(config: ClusterConfig) -> str:
     limit = worker_memory_mb(config)
     if not workers or is_protective(limit << 20, total, workers):
         return ""
-    problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
+    if config.limits.worker_memory_mb == "auto":
+        problem = f'the {limit:,} MiB of `worker_memory_mb = "auto"` are too much here'
+    else:
+        problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
     return (
         f"Warning: {problem}, so a growing game would be killed instead of refusing new data. For "
         f"{counted(workers, 'worker')} in the {mebibytes(total)} that {scope} has, set "

@@ -22,7 +22,10 @@ def test_the_limit_follows_the_machine(file, monkeypatch, gibibytes, limit):
     assert worker_memory_mb(config) == limit
 
 
-@pytest.mark.parametrize(("value", "problem"), [('"automatic"', "'auto'"), ("-1", "0"), ("true", "integer")])
+@pytest.mark.parametrize(
+    ("value", "problem"),
+    [('"automatic"', "'auto'"), ('"512"', "without quotes"), ("-1", "0"), ("true", "integer")],
+)
 def test_other_values_are_explained(file, value, problem):
     file.write_text(file.read_text().replace('"auto"', value))
     with pytest.raises(ConfigError, match=f"worker_memory_mb: .*{problem}"):

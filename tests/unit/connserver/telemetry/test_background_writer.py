@@ -57,6 +57,14 @@ def test_dropped_lines_are_counted_and_reported():
     assert len(kept) == MAX_QUEUED and "event=log.lines_dropped count=7" in report and "goodbye" in last
 
 
+def test_an_error_outlasts_a_flood_of_prints_and_a_crash(tmp_path):
+    writer = BackgroundWriter(Disk(is_stalled=True).append, tmp_path / "spool")
+    for _ in range(MAX_QUEUED + 7):
+        writer.write(b"print" * 200 + b"\n")
+    writer.write(b"incident\n", is_urgent=True)
+    assert (tmp_path / "spool").read_bytes().endswith(b"incident\n")
+
+
 def test_a_full_disk_loses_lines_and_not_the_writer():
     written, lost = [], MissingLines.lost
 
