@@ -24,7 +24,7 @@ RECORD: Final = "memory.path"
 PREFIX: Final = "connserver-"
 MIN_FREE_BYTES: Final = 16 << 20
 LOST_FOLDER: Final = (
-    "the cluster's folder in /dev/shm was deleted, as systemd does at a logout, so a stalled disk can now "
+    "the cluster's folder in memory was deleted, as systemd does at a logout, so a stalled disk can now "
     "cause a failover; restart the cluster, and run it as a service"
 )
 

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec import to_builtins
 
-from connserver import telemetry
+from connserver import system, telemetry
 from connserver.cluster.feature_levels import stored_feature_level
 from connserver.errors import ConfigError, DatabaseUnreachable, StorageError
 from connserver.runtime.free_space import disk_full_problem
@@ -136,7 +136,7 @@ class StorageProcess:
                 # PostgreSQL's programs report a full disk only as text.
                 if NO_SHARED_MEMORY in str(error):
                     raise StorageError(
-                        f"/dev/shm is full; free up space there, or enlarge it: {error}"
+                        f"{system.SHARED_MEMORY} is full; free up space there, or enlarge it: {error}"
                     ) from None
                 if NO_SPACE not in str(error) and not disk_full_problem(server.state):
                     raise
