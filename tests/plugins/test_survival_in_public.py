@@ -72,7 +72,7 @@ def test_a_start_that_is_stripped_daily_recovers(tmp_path: Path) -> None:
             world.restart(24 * 3600)
         else:
             skip_time(world, 24 * 3600)
-        world.advance(1)
+        world.advance(11)  # after a restart, a zone with a walking monster is awake for a while
         counts.append(census(world))
     assert counts[0]["stump"] == len(resources)
     assert counts[0]["cs.timer"] == 1, "only the sky has a timer"
