@@ -6,17 +6,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from connserver.admin.client import Admin
+from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
 from connserver.admin.entities import stored_id
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Name, operation, stamped
 from connserver.admin.players.users import identify_user, require_user
-from connserver.admin.polling import attempts
+from connserver.admin.polling import attempts, retry
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import CallMethodIfExists
 from connserver.cluster.admin_api.players import ERASURE_PHASES, EraseUser, Erasure, ListErasures
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, Retryable
 from connserver.protocol.ids import named_id, parse_oid
 
 POLL_INTERVAL_S: Final = 0.1
@@ -113,7 +113,8 @@ def erase_user(
 ) -> FinishedErasure | UnfinishedErasure:
     """Erase a user, and wait as `wait_for_erasure` does. Without `must_exist`, `user` is a login name."""
     name = require_user(admin, user).user if must_exist else user
-    admin.call(EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name))
+    request = EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name)
+    retry(admin.clock, partial(admin.call, request), (Retryable,), FAILOVER_TIMEOUT_S)
     admin.release_stamp()
     return wait_for_erasure(admin, name, timeout_s, lambda erasure: None)
 

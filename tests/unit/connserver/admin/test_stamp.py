@@ -18,7 +18,7 @@ from connserver.cli import confirmation
 from connserver.cluster.admin_api.players import ListUsers
 from connserver.cluster.admin_api.server import parse_stamp
 from connserver.cluster.admin_api.stamp import Stamp
-from connserver.errors import OutcomeUnknown, StalePlan
+from connserver.errors import OutcomeUnknown, Retryable, StalePlan
 from partition.testing import TestWorld
 from tests.support.operator import WorldAdmin
 
@@ -92,6 +92,15 @@ def test_a_step_that_has_taken_effect_is_not_repeated(admin: Operator) -> None:
     assert erase_user(admin, admin.user).done
     assert not admin.before
     assert admin.executed.count("worker.erase") == 1
+
+
+def test_an_erasure_waits_for_a_group_that_is_starting(admin: Operator) -> None:
+    def refuse() -> None:
+        raise Retryable("group 0 is starting")
+
+    admin.before["worker.erase"] = refuse
+    assert erase_user(admin, admin.user).done
+    assert not admin.before
 
 
 @pytest.mark.parametrize("is_enforced", [True, False])
