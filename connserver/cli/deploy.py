@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -13,6 +14,9 @@ from connserver.cli.confirmation import at_terminal, confirm
 from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import dry_run_option, yes_option
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig
 
 
 @click.command("deploy")
@@ -128,6 +132,8 @@ def deploy_command(
         echo(f"To deploy {config.cluster.name} to {listed([*deployment.plans])} ({systems}):")
         for step in describe_deployment(deployment, grows=grow):
             echo(f"  - {step}")
+        if not yes:
+            _print_open_checks(config)
         if dry_run:
             return 0
         confirm("Deploy now?", yes=yes)
@@ -145,6 +151,17 @@ def deploy_command(
         if grow:
             growth.grow(deployment, progress.say)
         return 0
+
+
+def _print_open_checks(config: ClusterConfig) -> None:
+    from connserver.admin.plugins.check import plugin_problem
+    from connserver.admin.plugins.consent import open_checks_in
+
+    warnings: list[str] = []
+    if config.plugins:
+        plugin_problem(config, warnings.append)  # whether the plugins load is for the server to decide
+    for warning in open_checks_in(warnings):
+        echo(f"  - Warning: {warning}.")
 
 
 def _wants_replaced(secret: str) -> bool:

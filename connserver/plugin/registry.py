@@ -104,6 +104,7 @@ class Plugin:
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
+        self.part_checks: list[Callable[..., Any]] = []  # the access checks that parts call themselves
         # Nothing reads these three, but parts that games have copied from earlier releases append to them.
         self.level_10_features: list[str] = []
         self.new_features: list[str] = []

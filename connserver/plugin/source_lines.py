@@ -91,6 +91,20 @@ def class_syntax(cls: type) -> tuple[str, ast.ClassDef] | None:
     return (file, ast.increment_lineno(body, first - 1)) if file and isinstance(body, ast.ClassDef) else None
 
 
+def function_syntax(function: Callable[..., Any]) -> tuple[str, ast.FunctionDef] | None:
+    """Return the file and the syntax tree of a `def`, or None if its source cannot be found."""
+    code = function.__code__
+    try:
+        module = ast.parse("".join(inspect.findsource(code)[0]))
+    except (OSError, ValueError, SyntaxError):
+        return None
+    for node in ast.walk(module):
+        if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
+            if min(each.lineno for each in (node, *node.decorator_list)) == code.co_firstlineno:
+                return code.co_filename, node
+    return None
+
+
 def source_of_attribute(cls: type, name: str) -> SourceLine | None:
     """Return the line of a class body that declares this attribute, or None if it cannot be found."""
     if (syntax := class_syntax(cls)) is None:

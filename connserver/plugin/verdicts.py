@@ -53,7 +53,7 @@ def require_authentic(verify: Callable[..., Any], result: object, *, has_signatu
     unless `verify_hmac` has accepted the request.
     """
     raise_returned_error(result)
-    if result is None and has_signature and not _is_predicate(verify):
+    if result is None and has_signature and not is_predicate(verify):
         return
     if not _is_boolean(result):
         what = "None" if result is None else f"a value of type {type(result).__name__}"
@@ -67,15 +67,15 @@ def raise_evident_refusal(check: Callable[..., Any], result: object) -> None:
     """Raise what a result means in every edition: a refusal, or TypeError if it cannot be a decision."""
     raise_returned_error(result)
     value = result.value if isinstance(result, Result) else result
-    is_predicate = _is_predicate(check)
+    must_return_true = is_predicate(check)
     if _says_no(value):
         raise _not_allowed()
-    if is_predicate and not value:
+    if must_return_true and not value:
         raise _not_allowed()  # a `-> bool` function that ends without `return` has not allowed anything
     if isinstance(value, Reply):
         problem = f"{_name_of(check)} returned a Reply, but it decides at once and cannot wait for one"
         raise TypeError(AdvisesAsking(f"{problem}; decide from the user's own objects"))
-    if is_predicate and value != 1:  # True, also as an integer or from NumPy
+    if must_return_true and value != 1:  # True, also as an integer or from NumPy
         raise TypeError(f"{_name_of(check)} returned a {type(value).__name__}; return True or False")
 
 
@@ -124,7 +124,7 @@ def _not_allowed() -> Refused:
     return Refused(NOT_ALLOWED, "the game does not allow this")
 
 
-def _is_predicate(check: Callable[..., Any]) -> bool:
+def is_predicate(check: Callable[..., Any]) -> bool:
     """Whether a check is annotated with `-> bool`, and only the server's own decorators wrap it.
 
     A game's decorator inherits the annotation, but may turn False into `Refused` and True into None.

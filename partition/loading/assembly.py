@@ -53,6 +53,7 @@ from partition.loading.mistakes import report_mistakes, warn_of_missing_guards
 from partition.loading.named_references import accept_names
 from partition.loading.object_methods import add_object_methods
 from partition.loading.rename_assembly import apply_renames
+from partition.loading.open_checks import warn_of_open_checks
 from partition.loading.room_assembly import add_room, refuse_taken
 from partition.loading.signatures import (
     read_background_signature,
@@ -121,6 +122,7 @@ def _build(
             for declared in plugin.kinds:
                 add_kind(declared, plugin, kinds)
         report_mistakes(plugin, is_running=plugin.name in running, is_test=is_test)
+        warn_of_open_checks(plugin)
     for plugin in newer:
         add_migrations_down(plugin, kinds)
     table.kinds = Kinds.of(kind for kind, _ in kinds.values())
