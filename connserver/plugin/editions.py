@@ -19,6 +19,7 @@ class Rule(Enum):
     SAME_KIND_OF_USERS = "an update stops if it would change the kind of users"
     SERVER_FILLS_CALLER = "the server fills `caller` in every method, and no client can send it"
     STRICT_CHECKS = "an access check allows only by returning None or True"
+    TIMERS_OUTLAST_OPTIONALS = "a repeating timer continues with None when an optional object is deleted"
 
 
 RULES: Final[dict[int, tuple[Rule, ...]]] = {
@@ -32,6 +33,7 @@ RULES: Final[dict[int, tuple[Rule, ...]]] = {
         Rule.SAME_KIND_OF_USERS,
         Rule.SERVER_FILLS_CALLER,
         Rule.STRICT_CHECKS,
+        Rule.TIMERS_OUTLAST_OPTIONALS,
     ),
 }
 """The rules of each edition. Those of a released edition never change."""

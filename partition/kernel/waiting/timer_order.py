@@ -8,7 +8,8 @@ That cannot deadlock. A timer waits only for earlier ones of its own object, nev
 that it borrows, and nothing in a queue holds a loan.
 
 A timer *yields* its place as a call does in `call_order`: once it is parked, or when it has failed in a
-method that is failing. It also yields after BLOCKED_TIMER_S, unless a group is down.
+method that is failing. It also yields to a request after FAILURES_BEFORE_REQUESTS, and to anything after
+BLOCKED_TIMER_S, unless a group is down.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
@@ -32,6 +33,9 @@ from partition.kernel.waiting.work import StoredOperation, Work
 
 if TYPE_CHECKING:
     from partition.kernel.timers import Timer, Timers
+
+FAILURES_BEFORE_REQUESTS: Final = 2
+"""One timeout can be a stall of the machine, which must not let a player dodge a timer."""
 
 
 class _Queue(Struct):
@@ -214,7 +218,8 @@ class TimerOrder:
             # A hundred timers with the same bug must not each wait for the retry after the circuit breaker.
             was_put_off = entry.failure.error.error == "timeout" and entry.failure.error.incident is None
             is_failing = self._retries.order.is_failing(entry.failure.method, self._turn.world_time)
-            return is_failing or was_put_off
+            delays_player = bool(queue.requests) and entry.failure.count >= FAILURES_BEFORE_REQUESTS
+            return is_failing or was_put_off or delays_player
         now = self._turn.now
         if now - queue.head_since < PROBE_S:
             return False

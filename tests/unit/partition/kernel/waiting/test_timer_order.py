@@ -239,6 +239,17 @@ def test_many_timers_that_time_out_delay_the_next_only_once(game):
     assert game.log_after(5) == [50]
 
 
+@pytest.mark.parametrize("way", ["own", "borrow", "call"])
+@pytest.mark.parametrize(("timeouts", "log"), [(1, [1, 99]), (100, [99])])
+def test_a_request_waits_for_only_one_retry_of_a_timer(game, way, timeouts, log):
+    TIMEOUTS[1] = timeouts
+    game.set(1, 1)
+    game.world.advance(1.05)
+    reply = game.request(way)
+    assert game.log_after(0.5) == log
+    assert reply()["status"] == 0
+
+
 def test_timers_that_are_blocked_without_an_outage_are_overtaken(game):
     game.world._cluster.groups[1].router._handlers[Borrow] = lambda borrow: None
     for number in range(5):
