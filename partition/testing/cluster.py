@@ -13,7 +13,8 @@ from __future__ import annotations
 import logging
 import random
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
@@ -131,6 +132,7 @@ class Cluster:
         self._declarations = b""
         self._open_rooms = open_rooms
         self._check_logins = check_logins
+        self._has_checkpoints = True
         self._level: int = KNOWN
         self._starts = 0
         """The number of workers started so far, which gives each a different random seed."""
@@ -200,14 +202,20 @@ class Cluster:
             resume_window_s=120,
             background=partial(self.background.start, number),
             open_rooms=self._open_rooms,
-            login_by_plugin=self._check_logins and self.plugins.login is not None,
+            login_by_plugin=self.logs_in_by_plugin,
         )
+        group.room_services.downtime.has_checkpoints = self._has_checkpoints
         group.set_time(self.now)
         group.load()
         group.room_services.downtime.gateway_connected(self.gateway.boot)
         group.worlds.gateway_connected(self.gateway.boot)
         group.room_services.downtime.resume()
         return group
+
+    @property
+    def logs_in_by_plugin(self) -> bool:
+        """Whether a plugin's handler decides about logins and their roles."""
+        return self._check_logins and self.plugins.login is not None
 
     def _secret(self) -> str:
         self._secrets += 1
@@ -303,14 +311,34 @@ class Cluster:
             self.overlap.wait(lambda: False, until)
             return
         with self.environment.running():  # compares the globals once, and not for every tick
-            while self.now < until - 1e-9:
-                self.step_clock(until)
-                self._deliver_until(self.now)
+            with self._without_checkpoints():
+                while self.now < until - 1e-9:
+                    self.step_clock(until)
+                    self._deliver_until(self.now)
             self._deliver_until(inf)
             for group in self.groups:
                 group.stops.record_time()  # or a crash would take idle time for a stop, and delay expiries
             if any(group.turn.has_changes for group in self.groups):
                 self._run_turns()
+
+    @contextmanager
+    def _without_checkpoints(self) -> Iterator[None]:
+        """Record the time of rooms with deadlines at the end, and not every second.
+
+        A worker crashes only after a commit, which has the time too.
+        """
+        self._set_checkpoints(False)
+        try:
+            yield
+        finally:
+            self._set_checkpoints(True)
+        for group in self.groups:
+            group.room_services.downtime.record_time()
+
+    def _set_checkpoints(self, has_checkpoints: bool) -> None:
+        self._has_checkpoints = has_checkpoints
+        for group in self.groups:
+            group.room_services.downtime.has_checkpoints = has_checkpoints
 
     def wait(self, is_ready: Callable[[], bool]) -> bool:
         """In an overlapping action, let the others run until a condition holds. Otherwise do nothing.

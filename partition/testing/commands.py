@@ -1,15 +1,25 @@
-"""Runs an operator's `object call` in a `TestWorld`, through the handler that a worker uses."""
+"""Runs an operator's commands in a `TestWorld`, through the handlers that a worker uses."""
 
 from __future__ import annotations
 
 from connserver.cluster.admin_api.objects import CallMethod
-from connserver.protocol.ids import format_oid
+from connserver.cluster.admin_api.players import ChangeRoles
+from connserver.limits import BOT_ROLE, GUEST_ROLE
+from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message, Value
 from partition.messages.operations import Return, error_of
 from partition.objects.transaction import ObjectLent
 from partition.serving.commands.operator_requests import GROUP_HANDLERS
 from partition.serving.commands.waiting_commands import StartsTransaction
 from partition.testing.cluster import Cluster
+
+
+def grant_roles(cluster: Cluster, user: str, roles: list[str]) -> None:
+    """Do what `cs-cluster user role` does, but ignore the roles that only a login can give."""
+    if granted := [role for role in roles if role not in (GUEST_ROLE, BOT_ROLE)]:
+        group = cluster.groups[cluster.group_of(named_id("user", user))]
+        GROUP_HANDLERS.run(ChangeRoles(group=group.group, user=user, add=granted), group, cluster.now)
+        cluster.settle()
 
 
 def call_object(cluster: Cluster, oid: int, name: str, method: str, fields: Message) -> object:

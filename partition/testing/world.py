@@ -184,12 +184,14 @@ class TestWorld:
         """Log a user in on a new connection. Raises `ClientError` if the login is rejected.
 
         * `user`: the login name. It can be omitted if `token` is a device key; see `TestWorld.guest`.
+        * `roles`: the roles of this login. With a `@plugin.login` handler, such as that of `Accounts`, the
+          user keeps them for later logins, as after `cs-cluster user role`.
         * `apart_from`: a client whose partition group the new user must not share. The group depends on the
           name, so if `user` falls in the same group, `user-2`, `user-3` and so on are tried instead. Read the
           resulting name from the client's `user` attribute.
         * `address`: the client's IP address, for `ctx.address`.
-        * `proof`: additional login fields. They are passed to the `@plugin.login` handler, which then
-          determines the roles. Without such a handler, they stand in for token claims (`ctx.claims`).
+        * `proof`: additional login fields. They are passed to the `@plugin.login` handler. Without such a
+          handler, they stand in for token claims (`ctx.claims`).
           `build=7` sets `ctx.build`, and reaches that handler only if it has such a parameter.
         """
         user = user or player_of(proof.get("token"))
@@ -198,27 +200,32 @@ class TestWorld:
         if apart_from is not None:
             user = self.name_apart("user", user, apart_from)
         check_request({**as_sent(proof), "msg": "login", "user": user}, self._cluster.limits)
-        client, answer = self._cluster.login(user, list(roles), as_sent(proof), address)
+        roles = list(roles)
+        if self._cluster.logs_in_by_plugin:
+            commands.grant_roles(self._cluster, user, roles)
+        client, answer = self._cluster.login(user, roles, as_sent(proof), address)
         if answer["status"] != 0:
             raise error_of(answer)
         return client
 
-    def guest(self, device: str, *, user: str = "", address: str = "", build: int = 0) -> Client:
+    def guest(
+        self, device: str, *, user: str = "", address: str = "", build: int = 0, roles: Iterable[str] = ()
+    ) -> Client:
         """Log in with a device key, like a client that opens with `keep` in a game with `Accounts`.
 
         * `device`: any label. The same label gives the same key, and therefore the same player.
         * `user`: the player's login name, if the device has signed in to another account.
         * `address`: the client's IP address, for `ctx.address`.
         * `build`: the client's version, for `ctx.build`.
+        * `roles`: staff roles, which the player keeps as after `cs-cluster user role`.
 
         Example:
 
             phone = world.guest("phone")
             assert world.guest("phone").user == phone.user != world.guest("tablet").user
         """
-        return self.login(
-            user, address=address, build=build, token=f"key-{sha256(device.encode()).hexdigest()}"
-        )
+        key = f"key-{sha256(device.encode()).hexdigest()}"
+        return self.login(user, roles, address=address, build=build, token=key)
 
     def name_apart(
         self, kind: type[Object] | str, names: str | Iterable[str], /, *others: Target | Client | WorldView

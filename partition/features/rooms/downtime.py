@@ -57,6 +57,8 @@ class Downtime:
     """Measures a group's outages, and extends the deadlines of its rooms by them."""
 
     def __init__(self, core: Core) -> None:
+        self.has_checkpoints = True
+        """Whether the time is also recorded without other changes. Only a fake clock can do without."""
         self._objects = core.objects
         self._turn = core.turn
         self._oid = object_id(core.first_partition, TIME_LOCAL)
@@ -130,6 +132,8 @@ class Downtime:
 
     def _next_checkpoint(self) -> float:
         self._follow_plugins()
+        if not self.has_checkpoints:
+            return inf
         if self._stored is None:
             return 0.0 if self._candidates or self._unchecked else inf
         if self._has_connections():
