@@ -73,11 +73,11 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
 
 
 def _with_page(config: ClusterConfig, page: Endpoint | None) -> ClusterConfig:
-    """Have the gateways serve `web/` at `page`. A game without that directory needs no further port."""
-    web = config.file.parent / "web"
-    if page is None or not web.is_dir():
+    """Have the gateways serve `files`, or else `web/`, at `page`. A game without both needs no further port."""
+    folders = [each for each in (config.gateway.files, config.file.parent / "web") if each and each.is_dir()]
+    if page is None or not folders:
         return config
-    return replace(config, local=replace(config.local, page_listen=str(page), page_files=web))
+    return replace(config, local=replace(config.local, page_listen=str(page), page_files=folders[0]))
 
 
 def extra_page_endpoint(config: ClusterConfig) -> Endpoint | None:

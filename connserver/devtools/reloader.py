@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -32,6 +32,7 @@ from connserver.errors import ClusterError, OutcomeUnknown
 from connserver.limits import COMPILER_TIMEOUT_S
 from connserver.native.build import sources_of
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.util.files import replace_file
 
 if TYPE_CHECKING:
     from connserver.devtools.debugger import Debugger
@@ -42,6 +43,8 @@ TASK_MODULES: Final = {CHECK_TASK: "connserver.devtools.prepare_plugins"}
 """The tasks that the reloader asks the supervisor to run."""
 CHECK_TIMEOUT_S: Final = 10.0 * system.IMPORT_TIME_FACTOR
 """Workers would not wait any longer for plugins to load."""
+LISTED_PLUGINS: Final = "dev-plugins.txt"
+"""In the cluster's directory: the plugins that cluster.toml had at the last sync."""
 SYNC_INTERVAL_S: Final = 0.5
 INITIAL_SYNC_S: Final = 60.0 * system.IMPORT_TIME_FACTOR
 """The start of `dev` waits this long for the first sync, which then continues in the background."""
@@ -74,6 +77,8 @@ class Synced:
     parked: int = 0
     """How many timers, calls and hooks were parked before."""
     impacts: Sequence[str] = ()
+    listed: Sequence[str] = ()
+    """The names of all plugins in the folders."""
 
 
 class ReloadReporter(Protocol):
@@ -93,7 +98,7 @@ class Reloader:
     """Watches the plugins' folders, and reloads the plugins in the running game.
 
     `dev` always runs the plugins of cluster.toml as they are on disk, even if the game's stored state has
-    other versions attached.
+    other versions attached. It detaches those that the file has lost, but not one from `plugin attach`.
     """
 
     def __init__(
@@ -291,6 +296,9 @@ class Reloader:
             self._refused = snapshot(self._folders), problem.plugin
             self._reporter.reload(f"To load it anyway, type {FORCE_WORD} and press Enter.")
 
+    def _report_detached(self, plugin: str) -> None:
+        self._reporter.reload(f"{plugin}: detached, because {self._config.file.name} does not list it")
+
     def _report_scan(self, step: str) -> None:
         if STILL_CHECKING in step:
             self._reporter.reload(step)
@@ -319,9 +327,18 @@ class Reloader:
     def _sync(self, *forced: str) -> Synced:
         with self._connect() as admin:
             parked = sum(not call.job for call in list_parked_calls(admin).calls)
+            record = Locations(self._config).cluster_dir / LISTED_PLUGINS
             synced = sync_plugins(
-                admin, self._folders, forced, self._report_scan, can_ask=system.can_read_terminal()
+                admin,
+                self._folders,
+                forced,
+                self._report_scan,
+                can_ask=system.can_read_terminal(),
+                listed_before=record.read_text(encoding="utf-8").split() if record.exists() else None,
+                on_detached=self._report_detached,
             )
+        with suppress(OSError):  # a full disk has its own alert
+            replace_file(record, "\n".join(synced.listed), sync=False)
         return replace(synced, parked=parked)
 
     @contextmanager
@@ -345,8 +362,12 @@ def sync_plugins(
     show: Callable[[str], None] = ignore,
     *,
     can_ask: bool = False,
+    listed_before: Container[str] | None = None,
+    on_detached: Callable[[str], None] = ignore,
 ) -> Synced:
-    """Make every group run exactly the plugins in these folders, with these handler time limits.
+    """Make every group run the plugins in these folders, with these handler time limits.
+
+    Other plugins are detached if they were `listed_before`, or if that is unknown.
 
     A plugin that was loaded from another folder is reloaded from its current one. Raises ClusterError at the
     first rejection, and instead of a reload that would delete data, or harm it unless the plugin is `forced`.
@@ -360,7 +381,9 @@ def sync_plugins(
     changed: list[str] = []
     rollouts: dict[str, Rollout] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
-        changed.append(roll_out(admin, Change(action="detach", name=name), groups, show=show).name)
+        if listed_before is None or name in listed_before:
+            roll_out(admin, Change(action="detach", name=name), groups, show=show)
+            on_detached(name)
     for name, folder in folders.items():
         package = packages[name]
         source = str(folder.resolve())
@@ -391,7 +414,8 @@ def sync_plugins(
         if not copies or any(plugin.digest != package.digest for plugin in outdated):
             changed.append(name)
     invisible = {name: rollout.invisible for name, rollout in rollouts.items() if rollout.invisible}
-    return Synced(changed, invisible, impacts=[text for each in rollouts.values() for text in each.impacts])
+    impacts = [text for each in rollouts.values() for text in each.impacts]
+    return Synced(changed, invisible, impacts=impacts, listed=list(folders))
 
 
 def _refuse_losses(

@@ -33,6 +33,18 @@ def config(tmp_path: Path) -> ClusterConfig:
     return for_developer(game, Developer(page=Endpoint("127.0.0.1", 8080)))
 
 
+@pytest.mark.parametrize(("is_built", "served"), [(True, "dist"), (False, "web")])
+def test_the_page_is_the_configured_build_if_there_is_one(
+    tmp_path: Path, is_built: bool, served: str
+) -> None:
+    (tmp_path / "web").mkdir()
+    if is_built:
+        (tmp_path / "dist").mkdir()
+    game = ClusterConfig(file=tmp_path / "cluster.toml", gateway=GatewayConfig(files=tmp_path / "dist"))
+    config = for_developer(game, Developer(page=Endpoint("127.0.0.1", 8080)))
+    assert config.local.page_files == tmp_path / served
+
+
 @pytest.fixture
 def files(config: ClusterConfig) -> OverlayFiles:
     files = OverlayFiles(Locations(config).cluster_dir)

@@ -137,6 +137,16 @@ def test_a_sync_attaches_reloads_and_detaches_plugins_as_on_disk(tmp_path: Path)
     assert changes == [0, 1] * 3  # gone is detached, toys reloaded, pets attached; same stays
 
 
+def test_a_sync_detaches_only_what_the_file_has_lost(tmp_path: Path) -> None:
+    toys = plugin_folder(tmp_path / "toys", "toys", "")
+    cluster = PluginCluster(toys=pack_folder(toys).digest, gone="x", attached="y")
+    cluster.set_folder("toys", toys)
+    detached: list[str] = []
+    synced = sync_plugins(cluster, {toys: 250}, listed_before=["toys", "gone"], on_detached=detached.append)
+    assert (detached, synced.changed, synced.listed) == (["gone"], [], ["toys"])
+    assert cluster.switched_groups == [0, 1]
+
+
 def test_a_sync_makes_one_dry_run_per_group_but_every_worker_can_refuse(tmp_path: Path) -> None:
     cluster = PluginCluster(toys="old")
     cluster.machine = "n1"
@@ -177,6 +187,7 @@ def test_a_typed_answer_accepts_the_harm_of_the_refused_files(
     monkeypatch.setattr("connserver.system.can_read_terminal", lambda: True)
     monkeypatch.setattr("connserver.devtools.reloader.list_parked_calls", lambda admin: Mock(calls=[]))
     monkeypatch.setattr("connserver.devtools.reloader.unfinished_upgrade", lambda config: "")
+    monkeypatch.setattr("connserver.devtools.reloader.Locations", lambda config: Mock(cluster_dir=tmp_path))
     cluster, folder = PluginCluster(toys="old"), plugin_folder(tmp_path, "toys", "")
     cluster.set_folder("toys", folder)
     cluster.plan_extras = {"impacts": [HARM], "client_breaks": ["Clients break."]}
