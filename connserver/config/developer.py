@@ -73,7 +73,7 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
 
 
 def _with_page(config: ClusterConfig, page: Endpoint | None) -> ClusterConfig:
-    """Have the gateways serve `files`, or else `web/`, at `page`. A game without both needs no further port."""
+    """Have the gateways serve `files`, or else `web/`, at `page`. Without both, no port is needed."""
     folders = [each for each in (config.gateway.files, config.file.parent / "web") if each and each.is_dir()]
     if page is None or not folders:
         return config

@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
-from connserver import Context, Object, Plugin, Refused, Reply
+from connserver import Context, Member, Object, Plugin, Refused, Reply
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, pseudonym_of
+from connserver.parts.name_sets import NameSet, packed
 from connserver.parts.part import Part
+from connserver.plugin.context import Target
 
 MAX_BLOCKS: Final = 1000
 ON_BLOCK: Final = "on-block"
@@ -47,6 +49,9 @@ class Blocks(Part):
     A block ends a friendship of `Presence`, and prevents a new one. For contacts of your own, check the guard
     topic `"contact"` on the recipient, as in the example. It raises `Refused` with the code `blocked`, which
     reveals the block to the sender unless you catch it.
+
+    Handlers [ask](chat.md#asking-a-part) `has_blocked`. With `in_rooms=True`, they can also ask about the
+    members of a room and about watchers.
 
     The stored kinds are `NAME-blocked`, `NAME-mentions` and `NAME-eraser`.
     """
@@ -88,11 +93,30 @@ class Blocks(Part):
             for listener in self.PART._listeners:
                 listener(ctx, self.player)
 
-    def __init__(self, plugin: Plugin, name: str) -> None:
+    def __init__(self, plugin: Plugin, name: str, *, in_rooms: bool = False) -> None:
         self._listeners: list[Callable[[Context, str], None]] = []  # get the player whose list has changed
         self._mentions = Mentions(plugin, name)
         super().__init__(plugin, name)
         self._mentions.track(self.BlockList)
+        self._names = NameSet(plugin, self._read_blocked_set, in_rooms=in_rooms)
+        self._listeners.append(self._names.announce)
+
+    def has_blocked(self, ctx: Context, user: Target | Member, other: str) -> bool:
+        """Return whether a user has blocked the one with the login name `other`."""
+        return self._names.has(ctx, user, other)
+
+    def of(self, ctx: Context, user: Any) -> list[str]:
+        """Return the login names that a user, who is `me` or borrowed, has blocked."""
+        return list(ctx._read_user(user, self._read_blocked)["names"])
+
+    @part.internal("read-blocked")
+    def _read_blocked(self, ctx: Context, me: Object) -> dict[str, list[str]]:
+        return {"names": self._blocked(ctx, me)}
+
+    @part.internal("read-blocked-set")
+    def _read_blocked_set(self, ctx: Context, me: Object) -> dict[str, str]:
+        block_list = self._block_list(ctx, me.named)
+        return packed([*map(pseudonym_of, block_list.names), *block_list.erased] if block_list else [])
 
     def _block_list(self, ctx: Context, player: str) -> BlockList | None:
         return next(iter(ctx.objects.where(self.BlockList, player=player)), None)

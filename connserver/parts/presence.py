@@ -15,12 +15,13 @@ it has arrived, and sends another if they differ.
 
 from __future__ import annotations
 
-from typing import ClassVar, Final, TypedDict
+from typing import Any, ClassVar, Final, TypedDict
 
-from connserver import Context, Object, Plugin, Refused, Reply, Result
+from connserver import Context, Member, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
-from connserver.parts.mentions import Holder, LoginName, Mentions
+from connserver.parts.mentions import Holder, LoginName, Mentions, pseudonym_of
+from connserver.parts.name_sets import NameSet, packed
 from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
 from connserver.plugin.context import Target
@@ -74,6 +75,9 @@ class Presence(Part):
     and await an answer. `friends.add` accepts a request, and `friends.remove` declines it without telling its
     sender. The event `friends.requests_changed` has the sender's `name`, and whether it is now `pending`.
 
+    Handlers [ask](chat.md#asking-a-part) `are_friends`. With `in_rooms=True`, they can also ask about the
+    members of a room and about watchers.
+
     The stored kinds are `NAME-list`, `NAME-roll-call`, `NAME-mentions` and `NAME-eraser`.
     """
 
@@ -115,6 +119,7 @@ class Presence(Part):
             if player in self.friend_names():
                 self.PART._stop_awaiting(ctx, self.owner, player)
                 self.friends = [friend for friend in self.friends if friend["name"] != player]
+                self.PART._names.announce(ctx, self.owner)
                 event = f"{self.PART.name}.changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=player, online=None, removed=True)
 
@@ -129,10 +134,27 @@ class Presence(Part):
         owner: str
         awaited: dict[str, bool] = {}  # copied for each object
 
-    def __init__(self, plugin: Plugin, name: str) -> None:
+    def __init__(self, plugin: Plugin, name: str, *, in_rooms: bool = False) -> None:
         self._mentions = Mentions(plugin, name)
         super().__init__(plugin, name)
         self._mentions.track(self.FriendList)
+        self._names = NameSet(plugin, self._read_friend_set, in_rooms=in_rooms)
+
+    def are_friends(self, ctx: Context, user: Target | Member, other: str) -> bool:
+        """Return whether a user and the one with the login name `other` have added each other."""
+        return self._names.has(ctx, user, other)
+
+    def of(self, ctx: Context, user: Any) -> list[str]:
+        """Return the login names of the mutual friends of a user who is `me` or borrowed."""
+        return list(ctx._read_user(user, self._read_friends)["names"])
+
+    @part.internal("read-friends")
+    def _read_friends(self, ctx: Context, me: Object) -> dict[str, list[str]]:
+        return {"names": list(self._mutual_friends(ctx, me))}
+
+    @part.internal("read-friend-set")
+    def _read_friend_set(self, ctx: Context, me: Object) -> dict[str, str]:
+        return packed(map(pseudonym_of, self._mutual_friends(ctx, me)))
 
     def add(self, ctx: Context, user: Target, name: str) -> Reply[AddedFriend]:
         """Do what `friends.add` does, for a user in any partition, even one who is muted."""
@@ -184,12 +206,15 @@ class Presence(Part):
         self._stop_awaiting(ctx, me.named, name)
         friends = self._friends(ctx, me)
         friends[:] = [friend for friend in friends if friend["name"] != name]
+        self._names.announce(ctx, me.named)
 
     def _set_status(self, ctx: Context, me: Object, name: str, online: bool | None) -> None:
         if (entry := self._find(ctx, me, name)) is not None:
             self._update(ctx, me, entry, online)
 
     def _update(self, ctx: Context, me: Object, entry: Friend, online: bool | None) -> None:
+        if (entry["online"] is None) != (online is None):
+            self._names.announce(ctx, me.named)
         if entry["online"] is not online:
             entry["online"] = online
             ctx.tell(me, f"{self.name}.changed", name=entry["name"], online=online)

@@ -17,6 +17,7 @@ from connserver.parts import part
 from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
 from connserver.parts.profile_search import ProfileSearch
+from connserver.parts.unique_names import UniqueNames
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.plugin.verdicts import approved_text
@@ -58,7 +59,11 @@ class Profiles(Part):
     With `searchable=True`, clients call `profile.search` with a `prefix` of a display name and optionally
     `after`. It returns a `Page` whose items have `user` (the login name), `name` and `picture`.
 
-    The stored kinds are `NAME-card` and, with a search, `NAME-sweep`.
+    With `unique=True`, `profile.set` refuses a name that another player has chosen with the code `taken`.
+    Names are compared by their `name_key`.
+
+    The stored kinds are `NAME-card`, with a search `NAME-sweep`, and with unique names `NAME-claim` and
+    `NAME-claimant`.
     """
 
     def __init__(
@@ -69,6 +74,7 @@ class Profiles(Part):
         pictures: Iterable[str] = (),
         blocked_words: Iterable[str] = (),
         searchable: bool = False,
+        unique: bool = False,
     ) -> None:
         self._blocked_words = WordFilter(blocked_words)
         self._pictures = frozenset(pictures)
@@ -76,6 +82,7 @@ class Profiles(Part):
         super().__init__(plugin, name)
         if searchable:
             ProfileSearch(plugin, name, self.Card, self._list_player)
+        self._unique_names = UniqueNames(plugin, name, self._chosen_name, self._edit) if unique else None
 
     @part.kind("card", index=["player"], search=lambda self: ["listed_as"] if self._is_searchable else [])
     class Card(Object):
@@ -141,13 +148,26 @@ class Profiles(Part):
     @part.method("set", rate_hz=1)
     def _set(
         self, ctx: Context, me: Object, name: str | None = None, picture: str | None = None
-    ) -> dict[str, str]:
+    ) -> dict[str, str] | Reply[dict[str, str]]:
+        if name == self._chosen_name(ctx, me):
+            name = None
+        elif name:
+            name = self._accept_name(ctx, me, name)
+        if picture and picture not in self._pictures:
+            raise Refused("bad_picture", f"choose one of {', '.join(sorted(self._pictures)) or 'none'}")
+        if name is not None and self._unique_names is not None:
+            return self._unique_names.rename(ctx, me, name, picture)
+        return self._edit(ctx, me, name, picture)
+
+    def _chosen_name(self, ctx: Context, me: Object) -> str:
+        card = self._card(ctx, me)
+        return card.name if card else ""
+
+    def _edit(self, ctx: Context, me: Object, name: str | None, picture: str | None) -> dict[str, str]:
         card = self._ensure_card(ctx, me)
-        if name is not None and name != card.name:
-            card.name = self._accept_name(ctx, me, name) if name else ""
+        if name is not None:
+            card.name = name
         if picture is not None:
-            if picture and picture not in self._pictures:
-                raise Refused("bad_picture", f"choose one of {', '.join(sorted(self._pictures)) or 'none'}")
             card.picture = picture
         self._publish(ctx, me, card)
         return self._profile(ctx, me)

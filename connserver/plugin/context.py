@@ -407,6 +407,12 @@ class Context(ABC):
         """For built-in parts: the result of a read-only internal method of a user, who may be borrowed."""
         return reader(self, user)
 
+    def _ask_about(
+        self, user: Target | Member, reader: Callable[[Context, Object], dict[str, Any]]
+    ) -> dict[str, Any]:
+        """Like `_read_user`, but also for a reference, and for the users of a room who carry the reading."""
+        raise NotImplementedError
+
     def _stopped_s(self, since: float) -> float:
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0

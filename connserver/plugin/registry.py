@@ -105,6 +105,8 @@ class Plugin:
         self.providers: list[Provider] = []
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
         self.part_checks: list[Callable[..., Any]] = []  # the access checks that parts call themselves
+        self.room_readings: list[Callable[..., Any]] = []  # internal methods whose results rooms get
+        self.level_11_features: list[str] = []  # what it declares that release 0.8.0 cannot run
         # Nothing reads these three, but parts that games have copied from earlier releases append to them.
         self.level_10_features: list[str] = []
         self.new_features: list[str] = []

@@ -99,9 +99,11 @@ def function_syntax(function: Callable[..., Any]) -> tuple[str, ast.FunctionDef]
     except (OSError, ValueError, SyntaxError):
         return None
     for node in ast.walk(module):
-        if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
-            if min(each.lineno for each in (node, *node.decorator_list)) == code.co_firstlineno:
-                return code.co_filename, node
+        if not isinstance(node, ast.FunctionDef) or node.name != code.co_name:
+            continue
+        first_line = node.decorator_list[0].lineno if node.decorator_list else node.lineno
+        if first_line == code.co_firstlineno:
+            return code.co_filename, node
     return None
 
 

@@ -310,11 +310,38 @@ class RunContext(Context):
         name = self.plugins.internal_of(reader).name
         if not is_user(user):
             raise TypeError(f"{name} needs a user object, not a {type(user).__name__}; borrow the user")
-        readings = transaction.readings[user.oid] if transaction.readings else {}
+        return self._borrowed_reading(user.oid, name)
+
+    def _borrowed_reading(self, user: int, name: str) -> dict[str, Any]:
+        transaction = self.transaction
+        readings = transaction.readings[user] if transaction.readings else {}
         if name not in readings:
-            transaction.missing_reading = MustRead(user.oid, name)
+            transaction.missing_reading = MustRead(user, name)
             raise transaction.missing_reading
         return dict(readings[name])
+
+    def _ask_about(
+        self, user: Target | Member, reader: Callable[[Context, Object], dict[str, Any]]
+    ) -> dict[str, Any]:
+        if isinstance(user, Object):
+            return self._read_user(user, reader)
+        oid = oid_of(user.user if isinstance(user, Member) else user)
+        method = self.plugins.internal_of(reader)
+        if method in self.plugins.room_readings:
+            carried = self._environment.people.readings(self.me, oid)
+            if carried is not None and method.name not in carried:
+                raise Refused("join_again", "this player has joined before an update of the game")
+            if carried is not None:
+                return dict(carried[method.name])
+        if oid in self.transaction.borrowed:
+            return self._borrowed_reading(oid, method.name)
+        local = self.transaction.get(oid) if oid >> 48 == self.transaction.partition else None
+        if local is None:
+            raise WrongPartition(
+                f"{method.name} cannot read this user here; borrow the user, or declare the part with "
+                "in_rooms=True to ask about a room's members and about watchers"
+            )
+        return reader(self, local)
 
     def internal_method(self, callback: Callback) -> Method:
         """Return the method for work that is stored."""

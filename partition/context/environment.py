@@ -53,6 +53,9 @@ class People(Protocol):
     def member_at(self, room: int, session: int) -> Member | None:
         """A session's membership in the room with this object, or None."""
 
+    def readings(self, room: int | None, user: int) -> dict[str, Any] | None:
+        """The readings of a user in the room with this object, or of one who joins or watches; else None."""
+
     def spectators(self, room: str) -> list[Member]:
         """The spectators of a room that has an object, sorted by name."""
 
@@ -155,6 +158,10 @@ class Nobody:
         return None
 
     def member_at(self, room: int, session: int) -> Member | None:
+        """Always None."""
+        return None
+
+    def readings(self, room: int | None, user: int) -> dict[str, Any] | None:
         """Always None."""
         return None
 

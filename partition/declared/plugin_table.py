@@ -254,6 +254,10 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     """By the change in a user's presence that runs them."""
     profiles: list[Method] = field(default_factory=list)
     """`@plugin.profile`."""
+    room_readings: list[Method] = field(default_factory=list)
+    """The readings of parts that travel with a profile; see `partition.features.sessions.profiles`."""
+    level_11_features: dict[str, str] = field(default_factory=dict)
+    """By plugin, one thing that it declares and release 0.8.0 cannot run."""
     profile_changes: list[Method] = field(default_factory=list)
     """`@plugin.on_profile`."""
     deletions: list[Method] = field(default_factory=list)

@@ -52,8 +52,8 @@ from partition.loading.migration_assembly import apply_type_migrations
 from partition.loading.mistakes import report_mistakes, warn_of_missing_guards
 from partition.loading.named_references import accept_names
 from partition.loading.object_methods import add_object_methods
-from partition.loading.rename_assembly import apply_renames
 from partition.loading.open_checks import warn_of_open_checks
+from partition.loading.rename_assembly import apply_renames
 from partition.loading.room_assembly import add_room, refuse_taken
 from partition.loading.signatures import (
     read_background_signature,
@@ -115,6 +115,8 @@ def _build(
         table.plugins[plugin.name] = plugin.version
         table.rules[plugin.name] = plugin.rules
         table.providers += plugin.providers
+        if plugin.level_11_features:
+            table.level_11_features[plugin.name] = plugin.level_11_features[0]
         plugin.renamed_kinds.check([kind.name for kind in plugin.kinds])
         table.retentions += plugin.retentions
         table.conversions[plugin.name] = Conversions(is_legacy=plugin.name in legacy)
@@ -201,6 +203,7 @@ class _Callbacks:
         for profile in self._plugin.profiles:
             hook = self._hook(profile, "@plugin.profile")
             self._table.profiles.append(replace(hook, function=with_remedy(hook.function, IN_PROFILE)))
+        self._table.room_readings += map(self._table.internal_of, self._plugin.room_readings)
         for change in self._plugin.profile_changes:
             self._table.profile_changes.append(self._hook(change, "@plugin.on_profile", "profile"))
         for export in self._plugin.exports:

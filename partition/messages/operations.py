@@ -7,7 +7,7 @@ defaults. A field named `question` is the request that awaits the operation's re
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
@@ -226,6 +226,15 @@ class Resume(Operation, tag="room.resume", kw_only=True):
     """False if there is nothing to resume but `departures`."""
     has_discarded: bool = False
     """The client has nothing of the room, although this connection has been sent its state."""
+
+
+READINGS: Final = "cs.readings"
+"""The key in a profile for what parts know about the user, by the name of the reading."""
+
+
+def visible_profile(profile: Fields) -> Fields:
+    """Return a profile as games see it."""
+    return {key: profile[key] for key in profile if key != READINGS} if READINGS in profile else profile
 
 
 class ShowProfile(Operation, tag="room.profile"):

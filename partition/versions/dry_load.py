@@ -21,6 +21,7 @@ import msgspec
 from msgspec import Struct, field
 
 from connserver import system
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import DeliversAgain, PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S, PLUGIN_TEST_S
 from connserver.plugin.registry import Plugin
@@ -269,8 +270,8 @@ def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
 
 
 def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
-    """See `Loaded.features`. Release 0.8.0 can run all that a plugin can declare; list anything new here."""
-    return {}
+    """See `Loaded.features`."""
+    return {plugin: (int(FeatureLevel.DEPARTURES), text) for plugin, text in table.level_11_features.items()}
 
 
 def main() -> None:

@@ -18,6 +18,8 @@ from connserver.parts.part import Part
 QUOTED_LINES: Final = 5
 """The number of most recent lines that each report quotes. They are kept however old they are."""
 MAX_EVIDENCE_BYTES: Final = 8192
+MAX_POSTED_BYTES: Final = 4 * MAX_EVIDENCE_BYTES
+"""Leaves room for the lines that are on their way from a room when the guard begins to refuse."""
 PROTECTED_S: Final = 180.0
 """How long a line cannot be displaced."""
 RETENTION_S: Final = 900.0
@@ -42,17 +44,15 @@ class Activity(Object):
 
     def record_line(self, text: str, now: float) -> None:
         """Keep a line as evidence, or raise `Refused` if there is no room for it yet."""
-        lines = [*self.said, SaidLine(text=text, at=now)]
-        while len(lines) > QUOTED_LINES and lines[0]["at"] < now - RETENTION_S:
-            del lines[0]
-        size = size_of(line["text"] for line in lines)
-        while size > MAX_EVIDENCE_BYTES and len(lines) > 1:
-            oldest = lines.pop(0)
-            if (wait_s := oldest["at"] + PROTECTED_S - now) > 0:
-                reason = f"you are sending messages too quickly; wait {ceil(wait_s)} s"
-                raise Refused("too_fast", reason, retry_after_ms=ceil(1000 * wait_s))
-            size -= size_of([oldest["text"]])
+        lines = _trimmed([*self.said, SaidLine(text=text, at=now)], now)
+        _refuse_excess(lines, now)
         self.said = lines
+
+    def record_posted_line(self, text: str, now: float) -> None:
+        """Keep a line that can no longer be refused. The guard refuses the following ones instead."""
+        lines = _trimmed([*self.said, SaidLine(text=text, at=now)], now)
+        if size_of(line["text"] for line in lines) <= MAX_POSTED_BYTES:
+            self.said = lines
 
     def record_report(self, now: float) -> None:
         """Count a report by this player, or raise `Refused` if the daily limit is reached."""
@@ -102,6 +102,16 @@ class Evidence(Part):
             old_conduct.said = []
         activity.record_line(text, ctx.now)
 
+    @part.internal("record-posted")
+    def record_posted(self, ctx: Context, me: Object, text: str) -> None:
+        """Keep a line that the player `me` has posted in another partition."""
+        self.ensure_activity(ctx, me).record_posted_line(text, ctx.now)
+
+    @part.guard("reject-flood", "speech")
+    def _reject_flood(self, ctx: Context, me: Object) -> None:
+        if (activity := self.activity(ctx, me.named)) is not None:
+            _refuse_excess(_trimmed(list(activity.said), ctx.now), ctx.now)
+
     @part.internal("recent-lines")
     def recent_lines(self, ctx: Context, me: Object) -> list[str]:
         """Return the recorded lines of the player `me`, oldest first."""
@@ -114,6 +124,23 @@ class Evidence(Part):
     def _delete_activity(self, ctx: Context, user: str) -> None:
         if (activity := self.activity(ctx, user)) is not None:
             ctx.objects.delete(activity)
+
+
+def _trimmed(lines: list[SaidLine], now: float) -> list[SaidLine]:
+    """Remove the lines that have expired, and those that do not fit and are no longer protected."""
+    while len(lines) > QUOTED_LINES and lines[0]["at"] < now - RETENTION_S:
+        del lines[0]
+    size = size_of(line["text"] for line in lines)
+    while size > MAX_EVIDENCE_BYTES and len(lines) > 1 and lines[0]["at"] + PROTECTED_S <= now:
+        size -= size_of([lines.pop(0)["text"]])
+    return lines
+
+
+def _refuse_excess(trimmed: list[SaidLine], now: float) -> None:
+    if len(trimmed) > 1 and size_of(line["text"] for line in trimmed) > MAX_EVIDENCE_BYTES:
+        wait_s = trimmed[0]["at"] + PROTECTED_S - now
+        reason = f"you are sending messages too quickly; wait {ceil(wait_s)} s"
+        raise Refused("too_fast", reason, retry_after_ms=ceil(1000 * wait_s))
 
 
 def size_of(texts: Iterable[str]) -> int:

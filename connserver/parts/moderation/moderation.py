@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import ceil
 from typing import Any, Final
 
-from connserver import Context, Object, Plugin, Refused, Reply
+from connserver import Context, Member, Object, Plugin, Refused, Reply
 from connserver.parts import part
 from connserver.parts.mentions import Mentions, is_pseudonym
 from connserver.parts.moderation.evidence import Evidence
@@ -104,6 +104,15 @@ class Moderation(Part):
         ctx.check("speech", me)
         self._reject_newcomer(ctx, me)
         self._evidence.record_speech(ctx, me, text[:MAX_LINE_CHARS])
+
+    def record_speech(self, ctx: Context, player: Any, text: str) -> None:
+        """Record a text as evidence, from a room or any other partition. `player` is a `Member` or a user.
+
+        This refuses nobody, so declare the method with `guard="speech"`. That stops players who are muted, or
+        who write too much.
+        """
+        user = player.user if isinstance(player, Member) else player
+        ctx.call(user, self._evidence.record_posted, text=text[:MAX_LINE_CHARS], missing_ok=True)
 
     def _close_case(self, ctx: Context, player: str) -> None:
         """Forward to the reports, which cannot be passed to the penalties because they are created later."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from connserver.plugin.rooms import Member
 from connserver.protocol.references import Ref
-from partition.features.rooms.room import NOT_CONNECTED, key_of
+from partition.features.rooms.room import NOT_CONNECTED, Viewer, key_of
 from partition.features.rooms.room_registry import RoomRegistry
-from partition.messages.operations import Join
+from partition.messages.operations import READINGS, Join, visible_profile
 
 
 class Attendance:
@@ -19,6 +20,8 @@ class Attendance:
         self._rooms = rooms
         self._joining: tuple[str, Member] | None = None
         """The room and the user whose `on_join` is running."""
+        self.applicant: Join | Viewer | None = None
+        """The session about which a hook of a join, or an object's `on_watch`, is deciding."""
 
     @staticmethod
     def newcomer(join: Join, secret: str) -> Member:
@@ -30,7 +33,7 @@ class Attendance:
             online=join.binding != NOT_CONNECTED or join.is_bot,
             is_bot=join.is_bot,
             roles=join.roles,
-            profile=join.profile,
+            profile=visible_profile(join.profile),
         )
 
     @contextmanager
@@ -61,6 +64,15 @@ class Attendance:
         )
         members = [room.member_of([viewer]) for viewer in by_user.values()] if room is not None else []
         return sorted(members, key=lambda member: (member.name, member.user))
+
+    def readings(self, room_object: int | None, user: int) -> dict[str, Any] | None:
+        """Return the readings of the applicant, or of a member or spectator. None if the user is neither."""
+        sessions: list[Join | Viewer] = []
+        if self.applicant is not None and self.applicant.user == user:
+            sessions = [self.applicant]
+        elif room_object is not None and (room := self._rooms.of_object(room_object)):
+            sessions = [*room.viewers_of_user(user)]
+        return sessions[-1].profile.get(READINGS, {}) if sessions else None
 
     def member(self, name: str, user: int) -> Member | None:
         """Return a member of a room, including one whose `on_join` is running, or None."""

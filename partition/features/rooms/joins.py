@@ -210,7 +210,11 @@ class Joins:
 
     def _decide(self, invocation: Invocation, join: Join) -> Outcome | None:
         """Run the handler of a join. Returns None if the join waits."""
-        return self._outcomes.executor.execute(invocation, replace(join, has_waited=True))
+        self._members.attendance.applicant = join
+        try:
+            return self._outcomes.executor.execute(invocation, replace(join, has_waited=True))
+        finally:
+            self._members.attendance.applicant = None
 
     def _clear_failed_work(self, room: Room, kind: RoomKind, join: Join) -> bool:
         """Clear the failed work that is in the way of a join. Returns whether the room may now end.

@@ -35,6 +35,7 @@ from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of as guard_key
 from partition.kernel.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 from partition.messages.callers import SYSTEM_CALLER
@@ -83,6 +84,8 @@ class Members:
         self._endings = endings
         self._inputs = inputs
         self.attendance = Attendance(rooms)
+        self.watcher_changed: Signal[[Room, Viewer]] = Signal()
+        """The watcher of an ordinary object has a new profile."""
         self._pauses = pauses
         self._drains = drains
         self.seats = Seats(rooms, outcomes, router, turn, pauses)
@@ -179,7 +182,9 @@ class Members:
         viewer = room.viewers.get(shown.session) if room is not None else None
         if room is not None and viewer is not None:
             known = None if viewer.watches else room.member(viewer.user).profile
-            self._rooms.add(room, replace(viewer, profile=shown.profile))
+            viewer = self._rooms.add(room, replace(viewer, profile=shown.profile))
+            if room.watched:
+                self.watcher_changed.emit(room, viewer)
             self.check_profile(room, viewer.user, known)
 
     def check_profile(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:

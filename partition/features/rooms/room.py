@@ -28,7 +28,7 @@ from partition.features.sync.volatile_values import VolatileValues
 from partition.kernel.event_log import EventLog
 from partition.kernel.handlers.effects import Follow, SetView
 from partition.messages.callers import Caller
-from partition.messages.operations import Binding
+from partition.messages.operations import Binding, visible_profile
 
 if TYPE_CHECKING:
     from partition.features.sync.fast_fields import FastFields
@@ -214,7 +214,7 @@ class Room(Struct):
             online=any(not viewer.lost for viewer in viewers),
             is_bot=BOT_ROLE in roles,
             roles=roles,
-            profile=viewers[-1].profile,
+            profile=visible_profile(viewers[-1].profile),
         )
 
     def sender(self, viewer: Viewer) -> tuple[Member, Caller]:

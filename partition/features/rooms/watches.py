@@ -83,6 +83,7 @@ class Watches:
         """By room, in the order of their times. A room may have ended since."""
         core.store.watched = core.rooms.watching
         shared.watched_changed.connect(self._on_change)
+        members.watcher_changed.connect(self._on_watcher_change)
         core.outcomes.deleted.connect(self._on_delete)
 
     def load(self) -> None:
@@ -128,6 +129,11 @@ class Watches:
     def _on_change(self, oids: list[int]) -> None:
         rooms = self._rooms_of(oid for oid in oids if oid in self._dispatcher.store)
         self._confirm([room for room in rooms if not (room.closing or self._is_backing_off(room))])
+
+    def _on_watcher_change(self, room: Room, viewer: Viewer) -> None:
+        """Ask again about a watcher who may have lost a friend or blocked somebody."""
+        if not (room.closing or self._is_backing_off(room)) and self._find_denied(room, [viewer]):
+            self._members.remove_watchers([(room, viewer)])
 
     def _on_delete(self, oid: int) -> None:
         if oid in self._rooms.watching:
@@ -179,7 +185,11 @@ class Watches:
         # Without the session, a hook sees the same whichever group the watcher is in.
         caller = Caller(user=watcher.user, session=0, name=watcher.name, roles=watcher.roles)
         invocation = Invocation(WATCH, hook, None, caller, positional=(oid,), partition=partition_of(oid))
-        error = self._executor.execute_now(invocation).error
+        self._members.attendance.applicant = watcher
+        try:
+            error = self._executor.execute_now(invocation).error
+        finally:
+            self._members.attendance.applicant = None
         if error is None:
             return _Access.ALLOWED
         if isinstance(error, Blocked):

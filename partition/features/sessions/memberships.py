@@ -113,7 +113,7 @@ class Memberships:
             history=history,
             by=_criteria(kind, fields),
             fields=fields,
-            profile=self._profiles.of(session) if kind.kind is not None else {},
+            profile=self._profiles.of(session) if self._profiles.is_needed_in(room) else {},
             question=request,
             create=request is None or is_search or kind.declared.create,
             party=party or [],

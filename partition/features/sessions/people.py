@@ -65,6 +65,10 @@ class People:
         viewer = registered.viewers.get(session) if registered is not None else None
         return registered.member(viewer.user) if registered and viewer and not viewer.watches else None
 
+    def readings(self, room: int | None, user: int) -> dict[str, Any] | None:
+        """Return what parts know about a user in the room with this object, or about a joining one."""
+        return self._attendance.readings(room, user)
+
     def spectators(self, room: str) -> list[Member]:
         """Return a room's spectators sorted by name."""
         return self._attendance.spectators(room)

@@ -1,10 +1,14 @@
-"""Builds user profiles from the `@plugin.profile` callbacks, and sends them to rooms."""
+"""Builds user profiles from the `@plugin.profile` callbacks, and sends them to rooms.
+
+The readings of parts that were declared with `in_rooms=True` travel in the profile, under READINGS. Games do
+not see that key; a part reads it through `ctx._read_user`.
+"""
 
 from __future__ import annotations
 
 from connserver.limits import CLAIMS_BYTES
-from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, pack
+from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
@@ -13,8 +17,8 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import UpdateProfile
 from partition.kernel.handlers.invocation import Invocation
-from partition.messages.callers import Caller
-from partition.messages.operations import ProfileChanged, ShowProfile
+from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.operations import READINGS, ProfileChanged, ShowProfile
 
 
 class Profiles:
@@ -35,7 +39,26 @@ class Profiles:
 
     def of(self, session: Session) -> Message:
         """The profile of a session's user. A callback that fails is an incident and adds nothing."""
-        return self._collect(caller_of_session(session))
+        profile = self._collect(caller_of_session(session))
+        if self._outcomes.plugins.room_readings:
+            profile[READINGS] = self._read(session.user)
+        return profile
+
+    def is_needed_in(self, room: str) -> bool:
+        """Whether a handler of this room can use a profile."""
+        plugins = self._outcomes.plugins
+        has_watch_hook = bool(plugins.room_readings) and is_watch_room(room)
+        return has_watch_hook or plugins.room_kind(room).kind is not None
+
+    def _read(self, user: int) -> Message:
+        """Take a user's readings. One that fails is left out, so that the handlers which need it refuse."""
+        readings: Message = {}
+        for method in self._outcomes.plugins.room_readings:
+            invocation = Invocation(policies.SHOW, method, user, SYSTEM_CALLER)
+            outcome = self._outcomes.executor.execute_now(invocation)
+            if outcome.error is None and isinstance(outcome.result, dict):
+                readings[method.name] = outcome.result
+        return readings
 
     def _collect(self, caller: Caller, policy: policies.Policy = policies.PROFILE) -> Message:
         profile: Message = {}
@@ -56,12 +79,11 @@ class Profiles:
     def _on_changed(self, changed: ProfileChanged) -> None:
         if self._outcomes.executor.wait_if_lent(changed.user, changed):
             return
-        kind_of = self._outcomes.plugins.room_kind
         for session in self._sessions.of_user(changed.user):
-            rooms = sorted(room for room in session.rooms if kind_of(room).kind is not None)
+            rooms = sorted(filter(self.is_needed_in, session.rooms))
             profile = self.of(session) if rooms else {}
             for room in rooms:
-                self._router.send(named_id("room", room), ShowProfile(room, session.oid, profile))
+                self._router.send(room_id(room), ShowProfile(room, session.oid, profile))
         if self._outcomes.plugins.profile_changes:
             self._notify_plugins(changed.user)
 

@@ -154,8 +154,7 @@ class RoomResumes:
         return missed
 
     def _profile(self, session: Session) -> Message:
-        plugins = self._outcomes.plugins
-        is_needed = any(plugins.room_kind(room).kind is not None for room in session.rooms)
+        is_needed = any(map(self._profiles.is_needed_in, session.rooms))
         return self._profiles.of(session) if is_needed else {}
 
     def _resume_of(self, session: Session, room: str, profile: Message | None) -> Resume:

@@ -26,8 +26,8 @@ from contextlib import nullcontext
 from connserver.errors import ClientError, InvalidName, PluginLoadError
 from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
 from connserver.plugin import Result
-from connserver.plugin.rooms import RoomObject
 from connserver.plugin.editions import Rule
+from connserver.plugin.rooms import RoomObject
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
