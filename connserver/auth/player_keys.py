@@ -18,8 +18,17 @@ def player_of(key: object) -> str:
     """The name of the player with this key; "" if it is not such a key."""
     if not isinstance(key, str) or not _is_key(key):
         return ""
+    return _name_from(key)
+
+
+def keyless_player(unique: str) -> str:
+    """A name of the same form, for which nobody has a key."""
+    return _name_from(f"keyless {unique}")
+
+
+def _name_from(text: str) -> str:
     # With 120 bits, finding a second key is infeasible even against a billion names.
-    return "player-" + b32encode(sha256(key.encode()).digest()[:15]).decode().lower()
+    return "player-" + b32encode(sha256(text.encode()).digest()[:15]).decode().lower()
 
 
 def is_player_name(name: str) -> bool:

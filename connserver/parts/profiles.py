@@ -206,6 +206,11 @@ class Profiles(Part):
         """Return the `name` and `picture` of a user on whom the handler runs, or whom it borrows."""
         return ctx._read_user(me, self._show)
 
+    def rename(self, ctx: Context, me: Any, name: str) -> dict[str, str] | Reply[dict[str, str]]:
+        """Do what `profile.set` does with a `name`, for the user on whom the handler runs."""
+        ctx.refuse_borrowed(me, "Profiles.rename")
+        return self._set(ctx, me, name)
+
     def check(self, ctx: Context, name: str) -> str:
         """Validate a requested display name and return the name to use, or raise `Refused`.
 

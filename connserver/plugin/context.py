@@ -413,6 +413,14 @@ class Context(ABC):
         """Like `_read_user`, but also for a reference, and for the users of a room who carry the reading."""
         raise NotImplementedError
 
+    def _create_user(self, name: str) -> Ref[Object]:
+        """For built-in parts: create a user before the calls that this handler sends to that user."""
+        raise NotImplementedError
+
+    def _prepare_call(self, callback: Callback, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+        """For built-in parts: check a call that another handler will make, and return it as plain data."""
+        raise NotImplementedError
+
     def _stopped_s(self, since: float) -> float:
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0

@@ -70,6 +70,7 @@ from partition.kernel.handlers.arguments import JOB_ID, NAME_ARGUMENT, outgoing_
 from partition.kernel.handlers.blocked import MustRead
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.effects import (
+    AddUser,
     Background,
     Call,
     CallEffect,
@@ -494,6 +495,14 @@ class RunContext(Context):
 
     def update_profile(self, user: Target) -> None:
         self.add(UpdateProfile(user=oid_of(user)))
+
+    def _create_user(self, name: str) -> Ref[Object]:
+        self.add(AddUser(name=name))
+        return self.objects.user(name)
+
+    def _prepare_call(self, callback: Callback, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+        method = self.internal_method(callback)
+        return method.name, self.checked_arguments(method, None, arguments)
 
     def erase_user(self, user: Object) -> None:
         self._require_user(user, "ctx.erase_user")

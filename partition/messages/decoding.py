@@ -12,7 +12,6 @@ from partition.messages.era_operations import AnnounceEra, CheckViewer
 from partition.messages.ledger_operations import (
     ApplyEntry,
     AskReplay,
-    CreateBuyer,
     EntryStatus,
     NoteFailure,
     NoteStep,
@@ -27,6 +26,7 @@ from partition.messages.operations import (
     CallObject,
     CallRoom,
     Close,
+    CreateUser,
     DeleteGuest,
     EraseEvents,
     EraseUser,
@@ -106,7 +106,7 @@ Known: TypeAlias = (
     | RoomHook | ObjectDeleted | BacklogFull | SearchPartitions | Matches | CursorKeyWanted | CursorKey
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
-    | PlaceEntry | NoteStep | NoteFailure | CreateBuyer | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
+    | PlaceEntry | NoteStep | NoteFailure | CreateUser | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
     | SlotReport | SlotGrant | PassSlot
     | RemoveUser | StartRoom | SendAfterJoins | RepeatJoinReply | Detour
     | AnnounceEra | CheckViewer

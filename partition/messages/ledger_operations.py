@@ -42,12 +42,6 @@ class NoteFailure(Operation, tag="ledger.failure"):
     outcome: Literal["parked", "abandoned"]
 
 
-class CreateBuyer(Operation, tag="ledger.buyer"):
-    """Creates a user whom a payment has reached after the restored moment."""
-
-    name: str
-
-
 class ApplyEntry(Operation, tag="ledger.apply"):
     """Asks a group to apply the entry with this ID, unless that has begun."""
 

@@ -410,6 +410,12 @@ class UserDeleted(Operation, tag="user.deleted"):
     """The user object, if the handler takes it."""
 
 
+class CreateUser(Operation, tag="user.create"):
+    """Creates a user who has not logged in."""
+
+    name: str
+
+
 class ProfileChanged(Operation, tag="session.profile"):
     """A plugin says that the profile of a user has changed."""
 

@@ -14,7 +14,6 @@ from partition.messages.era_operations import AnnounceEra, CheckViewer
 from partition.messages.ledger_operations import (
     ApplyEntry,
     AskReplay,
-    CreateBuyer,
     EntryStatus,
     NoteFailure,
     NoteStep,
@@ -45,7 +44,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.user
         case op.Answered():
             return operation.question.session
-        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser() | op.UserDeleted() | CreateBuyer():
+        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser() | op.UserDeleted() | op.CreateUser():
             return named_id("user", operation.name)
         case op.CallObject():
             return operation.target

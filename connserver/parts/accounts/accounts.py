@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
@@ -13,6 +13,7 @@ from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.expiry import GuestExpiry
 from connserver.parts.accounts.identities import Identities
+from connserver.parts.accounts.imports import ImportedAccount, ImportingCredentials
 from connserver.parts.accounts.kinds import AccountRecord, has_device, identity_id, provider_of
 from connserver.parts.accounts.mail import Mailer, MailTexts
 from connserver.parts.accounts.mail_limits import MailLimits
@@ -39,6 +40,9 @@ class Accounts(Part):
     [E-mail](email.md). `mail_texts` maps languages to `MailTexts`, and its first entry is the default.
     `confirmations_per_hour` limits the whole game's mail to unconfirmed addresses.
 
+    `verify_imported(password, old_hash)` returns True if a password matches the hash of an
+    [imported account](../players.md#import-existing-accounts). It runs in the background.
+
     Inactive guests [expire](players.md#guest-expiry) after `guest_days`. The stored kinds are `NAME-record`,
     `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`. See [Players and accounts](../players.md).
     """
@@ -53,11 +57,15 @@ class Accounts(Part):
         mailer: Mailer | None = None,
         mail_texts: Mapping[str, MailTexts] | None = None,
         confirmations_per_hour: int = 1000,
+        verify_imported: Callable[[str, str], bool] | None = None,
     ) -> None:
         if guest_days <= 0:
             raise ValueError(f"accounts {name}: `guest_days` must be above 0, not {guest_days}")
         self._records = Records(plugin, name)
-        self._credentials = Credentials(plugin, name, self._records)
+        if verify_imported is None:
+            self._credentials = Credentials(plugin, name, self._records)
+        else:
+            self._credentials = ImportingCredentials(plugin, name, self._records, verify_imported)
         self._expiry = GuestExpiry(plugin, name, self._records, guest_days)
         departures = Departures(plugin, name, self._records, self._expiry)
         self._passwords = PasswordSignIn(plugin, name, self._records, self._credentials, departures)
@@ -75,6 +83,24 @@ class Accounts(Part):
     def subject(self, ctx: Context, me: Object, provider: str) -> str:
         """Return the player's user ID at a provider, such as their Steam ID, or "" if none is linked."""
         return self._identities.subject(ctx, me, provider)
+
+    def import_account(
+        self,
+        ctx: Context,
+        name: str,
+        old_hash: str,
+        fill: Callable[..., Any] | None = None,
+        /,
+        **arguments: Any,
+    ) -> Reply[ImportedAccount]:
+        """Create a player with an account name, and the hash of its password from a former server.
+
+        The internal method `fill` then runs on that player with the `arguments`. The result has the login
+        name as `user`. A name that is registered already is refused with `taken`, and nothing changes.
+        """
+        if not isinstance(self._credentials, ImportingCredentials):
+            raise TypeError(f"accounts {self.name}: pass `verify_imported` to Accounts before you import")
+        return self._credentials.import_account(ctx, name, old_hash, fill, arguments)
 
     @part.method("show")
     def _show(self, ctx: Context, me: Object) -> dict[str, Any]:

@@ -18,6 +18,8 @@ from connserver.protocol.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
 
 RESET_LIFETIME_S: Final = 7 * throttle.DAY_S
 SIGN_OUT_RETRY_S: Final = 10.0
+IMPORTED: Final = "imported "
+"""Begins a scheme whose rest is the whole hash from a former server."""
 
 
 class Credentials(Part):
@@ -41,6 +43,8 @@ class Credentials(Part):
 
     def hash(self, name: str, password: str, scheme: str) -> bytes:
         """Hash an account's password. This is slow by design, so call it in the background."""
+        if scheme.startswith(IMPORTED):
+            raise RuntimeError(f"accounts {self.name}: an imported account still needs `verify_imported`")
         return hash_password(password, scheme or derived_scheme(f"{self.plugin.name} {name}"))
 
     @part.internal(TAKE_ACCOUNT_NAME, create=True)

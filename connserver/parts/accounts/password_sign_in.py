@@ -130,7 +130,7 @@ class PasswordSignIn(Part):
         self, ctx: Context, name: str, passwords: list[str], then: Callable[..., Any], **arguments: Any
     ) -> Reply:
         """Hash passwords for an account. `then` receives the hashes, and passes them to `submit_hashes`."""
-        if len(passwords[0]) not in PASSWORD_LENGTHS:
+        if not 0 < len(passwords[0]) < PASSWORD_LENGTHS.stop:  # an imported one can be short
             raise Refused("wrong", WRONG_CREDENTIALS)
         return ctx.call(
             self._credentials.account(ctx, name),

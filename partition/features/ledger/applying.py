@@ -21,7 +21,6 @@ from partition.kernel.handlers.invocation import Invocation, stored_call
 from partition.kernel.handlers.missing_objects import name_missing_object
 from partition.kernel.suspects import key_of
 from partition.messages.callers import SYSTEM_CALLER
-from partition.messages.ledger_operations import CreateBuyer
 from partition.messages.operations import Refusal, Return
 from partition.messages.payments import Delivery, Payment, Step
 from partition.messages.pending_requests import PendingRequest
@@ -56,7 +55,6 @@ class Applying:
         self._webhooks = webhooks
         self._timeouts: Counter[int] = Counter()
         core.ledger.retried.connect(self.start)
-        core.router.handle(CreateBuyer, lambda buyer: self._create_buyer(buyer.name))
         core.calls.other_result.connect(self._on_result)
 
     def start_pending(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
@@ -147,15 +145,9 @@ class Applying:
     def _create_buyers(self, payment: Entry) -> None:
         """Create those who have joined after the restored moment, ahead of the payment's calls to them."""
         if payment.is_about_user:
-            self._create_buyer(payment.name)
+            self._sessions.user_creation.create(payment.name)
         for name in sorted(payment.players):
-            self._core.router.send_first(named_id(USER, name), CreateBuyer(name))
-
-    def _create_buyer(self, name: str) -> None:
-        core = self._core
-        user = named_id(USER, name)
-        if user not in core.store and not self._sessions.erasures.is_erasing(user):
-            core.outcomes.apply(core.dispatcher.open_user(user, name), SYSTEM_CALLER)
+            self._sessions.user_creation.request(name)
 
     def _prepare_user(self, decision: Entry) -> bool:
         """Create a decision's user if necessary. Returns False if the game has deleted that user."""

@@ -23,6 +23,7 @@ from partition.features.sessions.presence import Presence
 from partition.features.sessions.profiles import Profiles
 from partition.features.sessions.room_resumes import LeftReason
 from partition.features.sessions.termination import SessionTerminator
+from partition.features.sessions.user_creation import UserCreation
 from partition.features.sync.state_sync import StateSync
 
 
@@ -73,6 +74,7 @@ class SessionServices:
             recording=core.recording,
             blanking=core.blanking,
         )
+        self.user_creation = UserCreation(core, self.erasures)
         self.logins = Logins(
             sessions=sessions,
             outcomes=outcomes,

@@ -177,6 +177,12 @@ class UpdateProfile(Struct, frozen=True, kw_only=True):
     user: int
 
 
+class AddUser(Struct, frozen=True, kw_only=True):
+    """Creates the user with this login name, for a built-in part."""
+
+    name: str
+
+
 class Erase(Struct, frozen=True, kw_only=True):
     """`ctx.erase_user(user)`: erases the user with this login name."""
 
@@ -386,6 +392,7 @@ CallEffect: TypeAlias = (
     | Tell
     | Kick
     | UpdateProfile
+    | AddUser
     | Erase
     | RecordFact
     | NoteStep

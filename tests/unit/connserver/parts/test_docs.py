@@ -19,7 +19,7 @@ from tests.support.social_game import lines
 MONDAY = datetime(2026, 3, 23, 12, tzinfo=UTC).timestamp()
 MORE = """
 from connserver import Context, Member, Object, Refused, Reply, RoomObject, method, shared
-from connserver.parts import Blocks, Chat, IdentityProvider, Leaderboard, Profiles
+from connserver.parts import Blocks, Chat, IdentityProvider, Leaderboard, Moderation, Presence, Profiles
 
 best = Leaderboard(plugin, "best")
 
@@ -51,10 +51,10 @@ class Player(Object):
 
 
 def test_the_examples_for_players_and_chat() -> None:
-    accounts, mail, platforms, providers = python_blocks("players.md")
-    lobby, ship, chat, _, blocking = python_blocks("chat.md")
+    accounts, mail, platforms, providers, _, _ = python_blocks("players.md")
+    lobby, ship, house, chat, _, table, blocking = python_blocks("chat.md")
     names: dict[str, Any] = {}
-    for code in (accounts, MORE, lobby, ship, chat, blocking):
+    for code in (accounts, MORE, lobby, ship, house, chat, table, blocking):
         exec(code, names)
     world = TestWorld([names["plugin"]], check_logins=False)
     guest, ann = world.login("player-uzbnpnn5zrvqnmwihqxfvvmh", roles=["guest"]), world.login("ann")
@@ -92,7 +92,7 @@ def test_the_examples_for_players_and_chat() -> None:
 def test_guild_members_return_to_their_channel_and_its_lines() -> None:
     names: dict[str, Any] = {}
     exec(
-        "from typing import Literal" + GAME.partition("@plugin.kind")[0] + python_blocks("chat.md")[3], names
+        "from typing import Literal" + GAME.partition("@plugin.kind")[0] + python_blocks("chat.md")[4], names
     )
     names["plugin"].method("guild.disband")(lambda ctx, me: names["close_guild_chat"](ctx, "red"))
     world, room = TestWorld([names["plugin"]], partitions=3), "chat-private:red"

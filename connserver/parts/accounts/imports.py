@@ -1,0 +1,87 @@
+"""Brings in the accounts of a game's former server. Each gets a new player, to whom no device belongs yet."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypedDict
+
+from connserver import Context, Object, Plugin, Refused, Reply, sensitive
+from connserver.auth.player_keys import keyless_player
+from connserver.parts import part
+from connserver.parts.accounts.credentials import IMPORTED, Credentials
+from connserver.parts.accounts.kinds import AccountName
+from connserver.parts.accounts.records import Records
+from connserver.parts.passwords import checked_name
+
+MAX_HASH_CHARS: Final = 1024
+VERIFIED: Final = b"verified"
+"""Stands for the hash of the right password. Only the server computes hashes, so it is no secret."""
+
+
+class ImportedAccount(TypedDict):
+    """The login name of the new player."""
+
+    user: str
+
+
+class ImportingCredentials(Credentials):
+    """An import takes the account name first, so that repeating it creates no second player."""
+
+    def __init__(
+        self, plugin: Plugin, name: str, records: Records, verify: Callable[[str, str], bool]
+    ) -> None:
+        self._verify = verify
+        super().__init__(plugin, name, records)
+        plugin.level_11_features.append(f"the accounts {name} can be imported")
+
+    def hash(self, name: str, password: str, scheme: str) -> bytes:
+        """For an imported scheme, return VERIFIED if the password is right."""
+        if not scheme.startswith(IMPORTED):
+            return super().hash(name, password, scheme)
+        try:
+            return VERIFIED if self._verify(password, scheme.removeprefix(IMPORTED)) is True else b""
+        except ValueError:  # libraries raise it for a password that their algorithm cannot take
+            return b""
+        except Exception as error:
+            problem = f"{type(error).__name__}, whose message is omitted because it may contain a password"
+            failure = RuntimeError(f"`verify_imported` raised {problem}")
+            raise failure.with_traceback(error.__traceback__) from None
+
+    def import_account(
+        self,
+        ctx: Context,
+        name: str,
+        old_hash: str,
+        fill: Callable[..., Any] | None,
+        arguments: dict[str, Any],
+    ) -> Reply[ImportedAccount]:
+        """See `Accounts.import_account`."""
+        if not 0 < len(old_hash) <= MAX_HASH_CHARS:
+            raise Refused("bad_hash", f"a password's hash must have 1 to {MAX_HASH_CHARS} characters")
+        if arguments and fill is None:
+            raise TypeError(f"import_account got `{min(arguments)}`, but no internal method to pass it to")
+        callback, packed = ("", {}) if fill is None else ctx._prepare_call(fill, arguments)
+        account = self.account(ctx, checked_name(name))
+        scheme = sensitive(IMPORTED + old_hash)
+        return ctx.call(account, self._import_name, scheme=scheme, fill=callback, arguments=packed)
+
+    @part.internal("import-name", create=True)
+    def _import_name(
+        self, ctx: Context, me: AccountName, scheme: str, fill: str, arguments: dict[str, Any]
+    ) -> Reply[ImportedAccount]:
+        # It is unique even if the game has seeded ctx.random, and does not reveal the account name.
+        player = keyless_player(f"{me.named} {ctx.now} {ctx.random.getrandbits(128)}")
+        self.take_name(ctx, me, player, VERIFIED, scheme)
+        user = ctx._create_user(player)
+        reply = ctx.call(user, self._set_up_player, name=me.named)
+        if fill:
+            ctx.call(user, fill, **arguments)  # if it fails, it is parked until a fix
+        return reply
+
+    @part.internal("import-player")
+    def _set_up_player(self, ctx: Context, me: Object, name: str) -> ImportedAccount:
+        record = self._records.ensure(ctx, me)
+        record.name = name
+        record.browsers = []
+        self._records.record_access(ctx, record)
+        return {"user": me.named}
