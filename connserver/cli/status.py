@@ -118,6 +118,11 @@ def _watch(cluster: Admin) -> None:
             time.sleep(WATCH_INTERVAL_S)
 
 
+def _occupancy_lines(status: Status) -> list[str]:
+    game = status.occupancy
+    return [f"players {game.players:,} of at most {game.limit:,}, {game.waiting:,} in line"] if game else []
+
+
 def _report(cluster: Admin, status: Status) -> RenderableType:
     from rich.console import Group
 
@@ -132,6 +137,7 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
             f"storage {storage.state}{holder}, {storage.lag_ops} operations not archived yet{storage_error}"
         ),
         *map(words, _backup_lines(status)),
+        *map(words, _occupancy_lines(status)),
         *_alert_lines(status),
         *map(_operation_line, status.operations),
         *(_wait_line(group.id, wait) for group in status.groups for wait in group.waits),

@@ -88,7 +88,7 @@ def advice(origin: str) -> str:
     return (
         f"Pages {pages} may not connect to this gateway. If they are yours, add "
         f'"{FILE_ORIGINS[1] if is_file else origin}" to allowed_origins under [gateway] in cluster.toml, and '
-        "run `cs-cluster apply`."
+        "run `cs-cluster apply`, or restart `dev`."
     )
 
 

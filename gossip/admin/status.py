@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Final, cast
 
 from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.players import Occupancy
 from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
 from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.admin_api.status import (
@@ -93,7 +94,17 @@ def status(
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,
         suggested_groups=cluster.suggested_groups,
+        occupancy=_occupancy(cluster, routes),
     )
+
+
+def _occupancy(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Occupancy | None:
+    workers = (cluster.worker(route.node, route.group) for route in routes)
+    limited = [worker for worker in workers if worker is not None and worker.player_limit]
+    if not limited:
+        return None
+    players = sum(worker.players for worker in limited)
+    return Occupancy(limited[0].player_limit, players, sum(worker.waiting_logins for worker in limited))
 
 
 def summarize(full: Status) -> StatusSummary:

@@ -384,8 +384,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
 def _backlogs(row: WorkerRecord) -> Iterable[Alert]:
     if "logins" in row.backlogs:
         text = (
-            "The game is full, and players wait in line; see `cs-cluster user limit`. Raise the limit if "
-            "`cs-cluster status` shows that the groups have time to spare."
+            "The game is full. Players wait in line. If `cs-cluster status` shows that the groups have time "
+            "to spare, raise the limit with `cs-cluster user limit COUNT`."
         )
         yield Alert("game-full", "cluster", text)
     if "jobs" in row.backlogs:

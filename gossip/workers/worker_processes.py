@@ -235,5 +235,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
         record.rejected, record.is_refilling, record.has_checkpoint, record.is_busy, record.hot_spot,
-        record.checkpoint_error, record.plugin_changes,
+        record.checkpoint_error, record.plugin_changes, record.player_limit,
     )  # fmt: skip

@@ -115,6 +115,12 @@ def _with_primary(current: WorkerReport, active: ActivePrimary, *, is_refilling:
     group = active.primary.group
     workload = active.workload
     held_timers = group.timer_runs.held
+    player_limit = group.session_services.player_limit
+    if player_limit.limit:
+        waiting = len(player_limit.line.waiters)
+        current = replace(
+            current, player_limit=player_limit.limit, players=group.sessions.players, waiting_logins=waiting
+        )
     return replace(
         current,
         commit=active.primary.queue.commit,

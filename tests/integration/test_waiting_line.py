@@ -30,6 +30,7 @@ async def wait_in_line(cluster):
         expected = {"limit": 1, "players": 1, "waiting": 4}
         await until("all groups", cluster.in_full)
         await until("the whole line", lambda: cluster.ask("user", "limit") == expected)
+        await until("its status", lambda: cluster.status()["occupancy"] == expected)
 
     player = await Client(*addresses, user="ann").open(60)
     await asyncio.to_thread(cluster.ask, "user", "limit", "1")

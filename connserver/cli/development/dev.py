@@ -104,7 +104,7 @@ def dev_command(
 ) -> int:
     """Run the game in this directory, and hot-reload its plugins when you save a file.
 
-    One address serves the game and the `web` directory next to cluster.toml, also through a tunnel. Clients
+    One address serves the game and its `files`, or else `web/`, also through a tunnel. Clients
     stay connected during a reload. If a plugin fails to load, the error is shown and the previous version
     keeps running. Plugin output and handler errors appear here, and in a corner of the web client once you
     have opened the printed `output` address.

@@ -19,6 +19,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.admin_api.players import Occupancy
 from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage
@@ -269,6 +270,8 @@ class Status(StatusSummary, kw_only=True):
     """Whether groups are spread evenly across the nodes."""
     suggested_groups: int = fallback(0)
     """The number of groups that suits the machines' CPU cores; 0 if unknown."""
+    occupancy: Occupancy | None = fallback(None)
+    """The limit on players, and the sums of the groups that are served. None without a limit."""
 
 
 class GetStatusSummary(Request[StatusSummary]):

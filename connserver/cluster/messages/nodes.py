@@ -174,6 +174,7 @@ class WorkerRecord(Row):
     * `hot_spot`: describes the one room, object or zone that causes most of its load, or is "".
     * `checkpoint_error`: why it has failed to write a checkpoint that it needs, or "".
     * `plugin_changes`: the records in a primary's plugin set.
+    * `player_limit`: the game's limit. With one, a primary counts its `players` and `waiting_logins`.
     """
 
     group: Number
@@ -208,6 +209,9 @@ class WorkerRecord(Row):
     hot_spot: Text = ""
     checkpoint_error: Text = ""
     plugin_changes: Rows[ChangeRecord] = field(default_factory=list)
+    player_limit: Number = 0
+    players: Number = 0
+    waiting_logins: Number = 0
 
 
 class AlertRecord(Row):

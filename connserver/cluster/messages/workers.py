@@ -129,6 +129,9 @@ class WorkerReport(Row, tag=32):
     checkpoint_op: Number = 0
     state_bytes: Number = 0
     plugin_changes: Rows[ChangeRecord] = field(default_factory=list)
+    player_limit: Number = 0
+    players: Number = 0
+    waiting_logins: Number = 0
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -43,6 +43,14 @@ const PAGES = {
   backups: ["Backups", Backups, null, "backup.list"],
   drill: ["Drill", Drill, null, "drill"],
 };
+/* heading → routes */
+const MENU = {
+  "": ["", "playground"],
+  People: ["players", "reports", "ledger"],
+  "Game data": ["rooms", "worlds", "objects", "sql"],
+  Code: ["plugins", "failures"],
+  Cluster: ["capacity", "changes", "backups", "drill"],
+};
 const HIDDEN = { undo: ["Undo", Undo, null, "undo.plan"], logs: ["Logs", Logs, null, "logs"] };
 
 const isAllowed = ([, , , needed]) => needed === "live" || may(needed);
@@ -62,11 +70,18 @@ const watch = async () => {
   }
 };
 
+const MenuGroup = ({ heading, routes, present }) => routes.length > 0 && html`
+  ${heading && html`<p class="heading" aria-hidden="true">${heading}</p>`}
+  <ul aria-label=${heading || undefined}>
+    ${routes.map((name) => html`
+      <li key=${name}><a href=${`#/${name}`} aria-current=${name === present ? "page" : undefined}>${PAGES[name][0]}</a></li>`)}
+  </ul>`;
+
 const Menu = ({ present }) => html`
-  <nav aria-label="Pages"><ul>
-    ${Object.entries(PAGES).filter(([, page]) => isAllowed(page)).map(([name, [title]]) => html`
-      <li key=${name}><a href=${`#/${name}`} aria-current=${name === present ? "page" : undefined}>${title}</a></li>`)}
-  </ul></nav>`;
+  <nav aria-label="Pages">
+    ${Object.entries(MENU).map(([heading, routes]) => html`
+      <${MenuGroup} key=${heading} heading=${heading} routes=${routes.filter((name) => isAllowed(PAGES[name]))} present=${present} />`)}
+  </nav>`;
 
 const NotFound = () => html`<h1 tabindex="-1">Page not found</h1><p><a href="#/">Go to the overview</a></p>`;
 

@@ -18,6 +18,12 @@ const Headline = ({ tone, label, title, text }) => html`
     <p><${Message} text=${text} /></p>
   </header>`;
 
+const Occupancy = ({ limit, players, waiting }) => html`
+  <p class="occupancy">
+    <strong>${players.toLocaleString("en")} of at most ${count(limit, "player")}, ${waiting.toLocaleString("en")} in line.</strong>
+    ${waiting > 0 && " A player who has gone offline keeps a slot until their session expires."}
+  </p>`;
+
 const OtherAlerts = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="others">
     <h2 id="others">${count(alerts.length, "more alert")}</h2>
@@ -57,6 +63,7 @@ export const Overview = () => html`
     const summary = verdict(state), { status, jobs, events, problem } = state;
     return html`
       <${Headline} ...${summary} />
+      ${status?.occupancy && html`<${Occupancy} ...${status.occupancy} />`}
       <${OtherAlerts} alerts=${summary.others} />
       ${status && html`
         <div class=${problem ? "old" : ""}>

@@ -1,0 +1,71 @@
+"""The recipe of docs/players.md imports accounts, whose players sign in with their old passwords."""
+
+import pytest
+from passlib import hash as hashes
+
+from connserver.testing import TestWorld
+from tests.support.docs import python_blocks
+
+HEAD = """
+from connserver import *
+from connserver.parts import Accounts
+plugin = Plugin("game", "1.0", edition=2027)
+
+@plugin.kind("player", user=True)
+class Player(Object):
+    gold: int = 0
+"""
+BCRYPT = hashes.bcrypt.using(rounds=4)
+
+
+def start(**options):
+    names = {}
+    exec(HEAD + python_blocks("players.md")[4], names)
+    world = TestWorld([names["plugin"]], groups=3, **options)
+    return world, world.guest("script", roles=["importer"])
+
+
+def enter(world, device, password, name="ANN"):
+    return world.guest(device).call("account.enter", name=name, password=password)
+
+
+@pytest.mark.parametrize(
+    ("hasher", "password"),
+    [
+        (BCRYPT, "plum"),
+        (BCRYPT.using(ident="2y"), "ﬁve plums " * 10),  # PHP's form; past 72 bytes, and not in NFKC
+        (hashes.django_pbkdf2_sha256.using(rounds=1), "password"),
+        (hashes.pbkdf2_sha256.using(rounds=1), "an old plum"),
+        (hashes.scrypt.using(rounds=1), "an old plum"),
+        (hashes.phpass.using(rounds=7), "an old plum"),
+    ],
+)
+def test_an_old_password_signs_in_and_is_then_hashed_our_way(hasher, password):
+    world, importer = start()
+    old_hash = hasher.hash(password.encode()[:72])
+    user = importer.call("old.import", name="Ann", old_hash=old_hash, gold=80)["user"]
+    assert enter(world, "thief", "a guess")["code"] == "wrong"
+    assert enter(world, "phone", password)["user"] == user
+    assert world.fields(world.guest("phone", user=user))["gold"] == 80
+    assert world.fields("account-name:ann")["scheme"].startswith("$argon2id$")
+    assert enter(world, "tablet", password)["user"] == user
+    world.check()
+
+
+def test_an_import_takes_effect_once_whatever_crashes():
+    world, importer = start()
+    row = {"name": "ann", "old_hash": BCRYPT.hash("plum"), "gold": 80}
+    for step in world.steps_of(lambda: importer.call("old.import", **row)):
+        assert importer.call("old.import", **row | {"gold": 1})["code"] == "taken", step
+        assert sorted(player["gold"] for player in world.all("player").values()) == [0, 80], step
+    world.advance(400 * 86_400)
+    assert enter(world, "phone", "plum")["status"] == 0  # unlike a guest, it has not expired
+    world.check()
+
+
+def test_rows_that_cannot_work_are_refused():
+    world, importer = start()
+    assert importer.call("old.import", name="ann", old_hash="5f4dcc3b", gold=1)["code"] == "bad_hash"
+    assert importer.call("old.import", name="a", old_hash=BCRYPT.hash("x"), gold=1)["code"] == "bad_name"
+    assert world.guest("eve").call("old.import", name="ann", old_hash="", gold=1)["error"] == "forbidden"
+    assert not world.all("account-name")
