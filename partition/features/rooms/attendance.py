@@ -72,7 +72,10 @@ class Attendance:
             sessions = [self.applicant]
         elif room_object is not None and (room := self._rooms.of_object(room_object)):
             sessions = [*room.viewers_of_user(user)]
-        return sessions[-1].profile.get(READINGS, {}) if sessions else None
+        if not sessions:
+            return None
+        readings = sessions[-1].profile.get(READINGS)
+        return readings if isinstance(readings, dict) else {}
 
     def member(self, name: str, user: int) -> Member | None:
         """Return a member of a room, including one whose `on_join` is running, or None."""
