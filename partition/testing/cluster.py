@@ -332,8 +332,11 @@ class Cluster:
             yield
         finally:
             self._set_checkpoints(True)
-        for group in self.groups:
-            group.room_services.downtime.record_time()
+        overdue = [group for group in self.groups if group.room_services.downtime.next_due() <= self.now]
+        if overdue:
+            self.tick()
+        for group in overdue:
+            group.room_services.downtime.record_time()  # the tick's time slice may not have reached it
 
     def _set_checkpoints(self, has_checkpoints: bool) -> None:
         self._has_checkpoints = has_checkpoints

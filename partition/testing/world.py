@@ -184,8 +184,8 @@ class TestWorld:
         """Log a user in on a new connection. Raises `ClientError` if the login is rejected.
 
         * `user`: the login name. It can be omitted if `token` is a device key; see `TestWorld.guest`.
-        * `roles`: the roles of this login. With a `@plugin.login` handler, such as that of `Accounts`, the
-          user keeps them for later logins, as after `cs-cluster user role`.
+        * `roles`: the roles of this login, unless a `@plugin.login` handler determines them. With a device
+          key, as for `Accounts`, the user gets them for good, as from `cs-cluster user role`.
         * `apart_from`: a client whose partition group the new user must not share. The group depends on the
           name, so if `user` falls in the same group, `user-2`, `user-3` and so on are tried instead. Read the
           resulting name from the client's `user` attribute.
@@ -201,7 +201,7 @@ class TestWorld:
             user = self.name_apart("user", user, apart_from)
         check_request({**as_sent(proof), "msg": "login", "user": user}, self._cluster.limits)
         roles = list(roles)
-        if self._cluster.logs_in_by_plugin:
+        if self._cluster.logs_in_by_plugin and player_of(proof.get("token")):
             commands.grant_roles(self._cluster, user, roles)
         client, answer = self._cluster.login(user, roles, as_sent(proof), address)
         if answer["status"] != 0:

@@ -84,8 +84,8 @@ def test_the_page_needs_a_port_only_if_it_exists_and_no_gateway_has_that_port(tm
     assert extra_endpoint(9001) is None
 
 
-def test_files_without_a_web_directory_need_no_port(tmp_path: Path) -> None:
-    game = ClusterConfig(file=tmp_path / "cluster.toml", gateway=GatewayConfig(files=tmp_path))
+def test_a_game_without_a_page_needs_no_port(tmp_path: Path) -> None:
+    game = ClusterConfig(file=tmp_path / "cluster.toml", gateway=GatewayConfig(files=tmp_path / "dist"))
     assert extra_page_endpoint(for_developer(game, Developer(page=Endpoint("127.0.0.1", 8080)))) is None
 
 

@@ -99,7 +99,8 @@ def test_a_group_writes_the_time_only_while_something_lies_ahead(only: str) -> N
     def count_commits() -> int:
         world.advance(30)
         before = len(world.steps)
-        world.advance(100)
+        for _ in range(20):  # `advance` itself records the time only at its end
+            world.advance(5)
         return len(world.steps) - before
 
     assert count_commits() == 0
