@@ -253,6 +253,8 @@ class StatusSummary(AdminRecord):
     disks: Sequence[DiskUsage] = fallback(())
     database: DatabaseUsage | None = fallback(None)
     backups: BackupAges | None = fallback(None)
+    occupancy: Occupancy | None = fallback(None)
+    """The limit on players, and the sums of the groups that are served. None without a limit."""
 
 
 class Status(StatusSummary, kw_only=True):
@@ -270,8 +272,6 @@ class Status(StatusSummary, kw_only=True):
     """Whether groups are spread evenly across the nodes."""
     suggested_groups: int = fallback(0)
     """The number of groups that suits the machines' CPU cores; 0 if unknown."""
-    occupancy: Occupancy | None = fallback(None)
-    """The limit on players, and the sums of the groups that are served. None without a limit."""
 
 
 class GetStatusSummary(Request[StatusSummary]):

@@ -517,3 +517,8 @@ def test_the_load_of_groups_and_gateways_is_shown(tab: Tab, console: CannedConso
     tab.sees("Each group and gateway can use one CPU core")
     meters = "[...document.querySelectorAll('[aria-label=Busy]')].map((meter) => meter.className)"
     assert tab.run(meters) == ["meter bad", "meter warn"]
+
+
+def test_the_overview_shows_the_limit_and_the_line(tab: Tab, console: CannedConsole) -> None:
+    console.status["occupancy"] = {"limit": 500, "players": 500, "waiting": 1_037}
+    tab.sees("500 of at most 500 players, 1,037 in line.")
