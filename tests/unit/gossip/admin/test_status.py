@@ -71,6 +71,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "disks",
         "database",
         "backups",
+        "occupancy",
     ]
     assert status["cluster"] == "demo" and status["alerts"] == []
     assert status["nodes"][0] == {"name": "n1", "state": "alive", "incarnation": 1}
