@@ -146,8 +146,10 @@ class _LateCommit:
 
     def _move_outputs(self, batch: OutputBatch, early: dict[int, OutputBatch]) -> None:
         gateway = batch.gateway
-        known, start = self._open_batches.get(gateway, (None, 0))
-        for targets, kind, answer, body in batch.take_from(start if known is batch else 0):
+        known_batch, examined = self._open_batches.get(gateway, (None, 0))
+        if known_batch is not batch:
+            examined = 0
+        for targets, kind, answer, body in batch.take_from(examined):
             blocked = self._changing[gateway] if kind == _DATAGRAM else self._waiting[gateway]
             free = [each for each in targets if each not in blocked]
             kept = targets

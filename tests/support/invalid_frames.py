@@ -17,7 +17,7 @@ from connserver.errors import ERROR_CODES
 
 FRAMES_A_CONNECTION = 40
 WAIT_S = 2.0
-MOST_REST = 1_000
+MAX_PARTIAL_BYTES = 1_000
 
 Make = Callable[[random.Random], bytes]
 
@@ -201,7 +201,7 @@ class Run:
             *parts, rest = (rest + data).replace(b"\n{", b"\0{").split(b"\0")
             for part in parts:
                 self.note(part.strip())
-            rest = rest[-MOST_REST:]
+            rest = rest[-MAX_PARTIAL_BYTES:]
 
     def note(self, part: bytes) -> None:
         """Count the error of a reply; keep the reply if the protocol has no such error."""
