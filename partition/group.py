@@ -232,6 +232,7 @@ class Group:
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
             self.replayer, rooms.watches, rooms.endings, sessions.player_limit, self.core.hold,
+            sessions.profiles,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             sessions.eras.load_id_floor(era)
@@ -355,6 +356,7 @@ class Group:
         self.scheduler.rewrites.plugins_changed()
         self.scheduler.gate_polls.plugins_changed()
         self.session_services.erasures.plugins_changed()
+        self.session_services.profiles.plugins_changed(former)
         self.room_services.members.load()
         self._start_world_time()
         self.states.refresh()

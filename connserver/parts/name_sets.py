@@ -34,7 +34,7 @@ class NameSet:
         """Return whether the list of a user has this login name."""
         if not isinstance(name, str) or isinstance(name, Ref):
             raise TypeError("name the other player by a login name, such as member.name or player.named")
-        return pseudonym_of(name) in ctx._ask_about(user, self._reader)["pseudonyms"]
+        return pseudonym_of(name) in ctx._read_user(user, self._reader)["pseudonyms"]
 
     def announce(self, ctx: Context, player: str) -> None:
         """Send a player's list to their rooms once this handler has changed it."""

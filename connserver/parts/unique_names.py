@@ -102,15 +102,20 @@ class UniqueNames(Part):
         if claim is not None:
             claim.player = me.named
 
-    # --- names that were chosen without `unique` ---
+    # --- names that were chosen without `unique`, before an update or during a rollback ---
 
     @part.hook("claim-earlier-name", "on_join")
     def _claim_earlier_name(self, ctx: Context, me: Object) -> None:
         name = self._name_of(ctx, me)
-        if name and not self._claimed_key(ctx, me.named):
-            with suppress(Refused):  # by `name_key`
-                claim = ctx.objects.named(self.Claim, name_key(name))
-                ctx.call(claim, self._create_claim, then=self._continue_adoption, name=name)
+        key = ""
+        with suppress(Refused):  # an empty name has no key, and an earlier one may have none
+            key = name_key(name)
+        if key == self._claimed_key(ctx, me.named):
+            return
+        self._free_name(ctx, me.named)
+        if key:
+            claim = ctx.objects.named(self.Claim, key)
+            ctx.call(claim, self._create_claim, then=self._continue_adoption, name=name)
 
     @part.internal("continue-adoption")
     def _continue_adoption(self, ctx: Context, me: Object, result: Result, name: str) -> None:

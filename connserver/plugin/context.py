@@ -403,15 +403,9 @@ class Context(ABC):
         """
         raise NotImplementedError
 
-    def _read_user(self, user: Object, reader: Callable[[Context, Object], dict[str, Any]]) -> dict[str, Any]:
-        """For built-in parts: the result of a read-only internal method of a user, who may be borrowed."""
+    def _read_user(self, user: Any, reader: Callable[[Context, Object], dict[str, Any]]) -> dict[str, Any]:
+        """For built-in parts: the result of a read-only internal method of a user, who may be elsewhere."""
         return reader(self, user)
-
-    def _ask_about(
-        self, user: Target | Member, reader: Callable[[Context, Object], dict[str, Any]]
-    ) -> dict[str, Any]:
-        """Like `_read_user`, but also for a reference, and for the users of a room who carry the reading."""
-        raise NotImplementedError
 
     def _create_user(self, name: str) -> Ref[Object]:
         """For built-in parts: create a user before the calls that this handler sends to that user."""

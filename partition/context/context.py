@@ -7,7 +7,7 @@ the traceback of an error points to the plugin's line.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from math import isnan
 from random import Random
 from typing import Any, TypeVar, cast
@@ -52,6 +52,7 @@ from partition.context.exports import export_user
 from partition.context.facts import checked_fact
 from partition.context.notifications import has_no_answer
 from partition.context.objects import RunObjects
+from partition.context.readings import Reader, read_user
 from partition.context.return_values import reply_fields_of
 from partition.context.rooms import RunBot, RunRoom, checked_room_name
 from partition.context.timers import RunTimer
@@ -67,7 +68,6 @@ from partition.declared.plugin_table import PluginTable, take_option
 from partition.declared.world_table import StateKind
 from partition.kernel.handlers.ancestry import Descendants, ancestry_of_run
 from partition.kernel.handlers.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
-from partition.kernel.handlers.blocked import MustRead
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.effects import (
     AddUser,
@@ -304,45 +304,8 @@ class RunContext(Context):
                 )
             )
 
-    def _read_user(self, user: Object, reader: Callable[[Context, Object], dict[str, Any]]) -> dict[str, Any]:
-        transaction = self.transaction
-        if user.oid not in transaction.borrowed:
-            return reader(self, user)
-        name = self.plugins.internal_of(reader).name
-        if not is_user(user):
-            raise TypeError(f"{name} needs a user object, not a {type(user).__name__}; borrow the user")
-        return self._borrowed_reading(user.oid, name)
-
-    def _borrowed_reading(self, user: int, name: str) -> dict[str, Any]:
-        transaction = self.transaction
-        readings = transaction.readings[user] if transaction.readings else {}
-        if name not in readings:
-            transaction.missing_reading = MustRead(user, name)
-            raise transaction.missing_reading
-        return dict(readings[name])
-
-    def _ask_about(
-        self, user: Target | Member, reader: Callable[[Context, Object], dict[str, Any]]
-    ) -> dict[str, Any]:
-        if isinstance(user, Object):
-            return self._read_user(user, reader)
-        oid = oid_of(user.user if isinstance(user, Member) else user)
-        method = self.plugins.internal_of(reader)
-        if method in self.plugins.room_readings:
-            carried = self._environment.people.readings(self.me, oid)
-            if carried is not None and method.name not in carried:
-                raise Refused("join_again", "this player has joined before an update of the game")
-            if carried is not None:
-                return dict(carried[method.name])
-        if oid in self.transaction.borrowed:
-            return self._borrowed_reading(oid, method.name)
-        local = self.transaction.get(oid) if oid >> 48 == self.transaction.partition else None
-        if local is None:
-            raise WrongPartition(
-                f"{method.name} cannot read this user here; borrow the user, or declare the part with "
-                "in_rooms=True to ask about a room's members and about watchers"
-            )
-        return reader(self, local)
+    def _read_user(self, user: Target | Member, reader: Reader) -> dict[str, Any]:
+        return read_user(self, self._environment.people, user, reader)
 
     def internal_method(self, callback: Callback) -> Method:
         """Return the method for work that is stored."""

@@ -204,3 +204,12 @@ def test_a_template_recovers(template, seed, tmp_path):
     script(play)
     play.world.check()
     assert not play.world.parked
+
+
+def test_an_edit_of_the_health_reaches_existing_heroes(tmp_path):
+    play = Play(tmp_path / "game", "world", 0, {})
+    hero = play.players[0].world("realm")
+    edit_plugin(tmp_path / "game", "HERO_HP = 60", "HERO_HP = 90")
+    play.world.use([tmp_path / "game" / "plugin"])
+    play.world.advance(2)
+    assert (hero.me["hp"], hero.me["max_hp"]) == (90, 90)

@@ -180,7 +180,7 @@ class Members:
     def _on_profile(self, shown: ShowProfile) -> None:
         room = self._rooms.get(shown.room)
         viewer = room.viewers.get(shown.session) if room is not None else None
-        if room is not None and viewer is not None:
+        if room is not None and viewer is not None and viewer.profile != shown.profile:
             known = None if viewer.watches else room.member(viewer.user).profile
             viewer = self._rooms.add(room, replace(viewer, profile=shown.profile))
             if room.watched:

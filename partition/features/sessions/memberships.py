@@ -236,6 +236,7 @@ class Memberships:
                 self._report_unheard(session, error)
         elif search is not None or joined.has_waited:
             self._sync_binding(session, room, joined)
+            self._profiles.send_readings(session, [room])
         elif not joined.number:  # a join that an earlier release has left in an outbox
             session.rooms.setdefault(room, 0)
         if search is not None:

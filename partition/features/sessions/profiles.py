@@ -1,22 +1,25 @@
 """Builds user profiles from the `@plugin.profile` callbacks, and sends them to rooms.
 
 The readings of parts that were declared with `in_rooms=True` travel in the profile, under READINGS. Games do
-not see that key; a part reads it through `ctx._read_user`.
+not see that key; a part reads it through `partition.context.readings`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from math import inf
+
 from connserver.limits import CLAIMS_BYTES
 from connserver.protocol.model import Message, pack
 from connserver.protocol.watch_rooms import is_watch_room, room_id
-from partition.features.dispatcher import GroupOutcomes
+from partition.declared.plugin_table import PluginTable
+from partition.features.core import Core
 from partition.features.sessions.session import Session, caller_of_session
-from partition.features.sessions.session_registry import SessionRegistry
-from partition.features.sessions.user_hooks import UserHooks
-from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import UpdateProfile
 from partition.kernel.handlers.invocation import Invocation
+from partition.kernel.turn import CLEANUP_BYTES_PER_TICK
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.operations import READINGS, ProfileChanged, ShowProfile
 
@@ -24,18 +27,41 @@ from partition.messages.operations import READINGS, ProfileChanged, ShowProfile
 class Profiles:
     """The profiles of a group's users. Rooms store their own copies."""
 
-    def __init__(
-        self, sessions: SessionRegistry, outcomes: GroupOutcomes, router: CallRouter, hooks: UserHooks
-    ) -> None:
-        self._hooks = hooks
-        self._sessions = sessions
-        self._outcomes = outcomes
-        self._router = router
-        outcomes.handle(
+    def __init__(self, core: Core) -> None:
+        self._hooks = core.user_hooks
+        self._sessions = core.sessions
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._turn = core.turn
+        self._outdated: list[int] = []
+        """The sessions whose rooms may have no readings, or those of an earlier plugin version."""
+        core.outcomes.handle(
             UpdateProfile,
-            lambda effect, caller, request: router.send(effect.user, ProfileChanged(effect.user)),
+            lambda effect, caller, request: core.router.send(effect.user, ProfileChanged(effect.user)),
         )
-        router.handle(ProfileChanged, self._on_changed)
+        core.router.handle(ProfileChanged, self._on_changed)
+
+    def load(self) -> None:
+        """Begin to send all readings again. A former primary may not have finished that."""
+        if self._outcomes.plugins.room_readings:
+            self._outdated = [session.oid for session in self._sessions.all() if session.rooms]
+
+    def plugins_changed(self, former: PluginTable) -> None:
+        """Send the readings if the former plugins have not kept them current."""
+        current = {method.name for method in former.room_readings}
+        if any(method.name not in current for method in self._outcomes.plugins.room_readings):
+            self.load()
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Send the readings of some outdated sessions."""
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
+        while self._outdated and self._turn.size <= max_size and has_time_left():
+            if (session := self._sessions.get(self._outdated.pop())) is not None:
+                self.send_readings(session, sorted(session.rooms))
+
+    def next_due(self) -> float:
+        """Now, if sessions are outdated."""
+        return 0.0 if self._outdated else inf
 
     def of(self, session: Session) -> Message:
         """The profile of a session's user. A callback that fails is an incident and adds nothing."""
@@ -50,9 +76,24 @@ class Profiles:
         has_watch_hook = bool(plugins.room_readings) and is_watch_room(room)
         return has_watch_hook or plugins.room_kind(room).kind is not None
 
+    def send_readings(self, session: Session, rooms: list[str]) -> None:
+        """Bring the readings up to date in rooms that may have missed a change."""
+        user = session.user
+        has_readings = bool(self._outcomes.plugins.room_readings)
+        if has_readings and not self._outcomes.executor.wait_if_lent(user, ProfileChanged(user)):
+            self._show(session, rooms)
+
+    def _show(self, session: Session, rooms: list[str]) -> None:
+        rooms = [room for room in rooms if self.is_needed_in(room)]
+        profile = self.of(session) if rooms else {}
+        for room in rooms:
+            self._router.send(room_id(room), ShowProfile(room, session.oid, profile))
+
     def _read(self, user: int) -> Message:
         """Take a user's readings. One that fails is left out, so that the handlers which need it refuse."""
         readings: Message = {}
+        if self._outcomes.executor.wait_if_lent(user, ProfileChanged(user)):
+            return readings
         for method in self._outcomes.plugins.room_readings:
             invocation = Invocation(policies.SHOW, method, user, SYSTEM_CALLER)
             outcome = self._outcomes.executor.execute_now(invocation)
@@ -80,10 +121,7 @@ class Profiles:
         if self._outcomes.executor.wait_if_lent(changed.user, changed):
             return
         for session in self._sessions.of_user(changed.user):
-            rooms = sorted(filter(self.is_needed_in, session.rooms))
-            profile = self.of(session) if rooms else {}
-            for room in rooms:
-                self._router.send(room_id(room), ShowProfile(room, session.oid, profile))
+            self._show(session, sorted(session.rooms))
         if self._outcomes.plugins.profile_changes:
             self._notify_plugins(changed.user)
 

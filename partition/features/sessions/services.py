@@ -48,7 +48,7 @@ class SessionServices:
         turn = core.turn
         self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
         self.roles = UserRoles(core.objects, sessions)
-        profiles = Profiles(sessions, outcomes, router, core.user_hooks)
+        profiles = self.profiles = Profiles(core)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router, left_reason)
         self.presence = Presence(
             sessions, memberships, outcomes, router, turn, core.user_hooks, core.host.stopwatch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -82,6 +82,14 @@ def test_a_plugin_cannot_move_during_a_stop(rehearse, loads):
     assert bool(rehearse(path="elsewhere").start_refusal) != loads
 
 
-def test_a_new_feature_is_noticed(rehearse):
-    with patch("partition.versions.rehearsal.needed_features", return_value={"pets": (KNOWN, "it is new")}):
-        assert rehearse().level == KNOWN
+@pytest.mark.parametrize(
+    "part",
+    [
+        "Blocks(plugin, 'blocks', in_rooms=True)",
+        "Profiles(plugin, 'profile', unique=True)",
+        "Accounts(plugin, 'account', verify_imported=lambda password, old_hash: False)",
+    ],
+)
+def test_a_new_feature_is_noticed(rehearse, part):
+    source = f"{PET}\nfrom connserver.parts import Accounts, Blocks, Profiles\n{part}\n"
+    assert rehearse(source).level == KNOWN

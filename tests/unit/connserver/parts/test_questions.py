@@ -72,6 +72,12 @@ def game(*, in_rooms=True, unique=True):
         def say(self, ctx: Context, member: Member, text: str):
             moderation.record_speech(ctx, member, text)
 
+    @plugin.room("duel", members=(1, 2))
+    class Duel(RoomObject):
+        @method("duel.ask")
+        def ask(self, ctx: Context, member: Member):
+            return answers(ctx, member, "ann")
+
     return plugin
 
 
@@ -172,16 +178,34 @@ def test_a_block_that_races_with_a_watch_ends_it(seed):
     assert not bob.events()
 
 
-def test_without_the_option_a_room_fails_with_advice_and_then_asks_earlier_members_to_rejoin():
+@pytest.mark.parametrize("seed", range(12))
+def test_a_block_that_races_with_a_search_reaches_the_match(seed):
+    world = TestWorld([game()], groups=3, seed=seed, delay_s=0.2)
+    ann, bob = world.login("ann"), world.login("bob")
+    world.together(lambda: bob.call("room.join", room="duel"), lambda: bob.call("blocks.add", name=ann.user))
+    world.advance(2)
+    assert ok(bob.call("duel.ask", room=ok(bob.call("room.join", room="duel"))["room"]))["blocked"]
+
+
+def test_without_the_option_a_room_fails_with_advice():
     town = Town(in_rooms=False)
     town.bob.join("club")
     assert town.bob.call("ask.member", room="club", other="ann")["error"] == "plugin_error"
     assert "in_rooms=True" in town.world.incidents.popitem()[1]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_rooms_learn_what_has_changed_during_a_rollback(town, restarts):
+    town.befriend()
+    town.bob.join("club")
+    town.world.use([game(in_rooms=False)])
+    ok(town.bob.call("blocks.add", name="ann"))
     town.world.use([game()])
-    assert town.bob.call("ask.member", room="club", other="ann")["code"] == "join_again"
-    town.world.drop(town.bob)
-    town.world.resume(town.bob)
-    ok(town.bob.call("ask.member", room="club", other="ann"))
+    for group in range(3 * restarts):
+        town.world.restart(group)
+    town.world.advance(0.1)
+    reply = ok(town.bob.call("ask.member", room="club", other="ann"))
+    assert (reply["friends"], reply["blocked"]) == (False, True)
 
 
 def test_a_rooms_chat_is_evidence_that_cannot_be_flushed(town):
@@ -244,6 +268,18 @@ def test_overlapping_renames_leave_one_claim_for_each_name(seed):
         assert sorted(cards.values()) == owners
         assert all(world.fields(f"profile-claim:{name}")["player"] == cards[name] for name in cards)
     world.check()
+
+
+def test_a_name_that_was_changed_during_a_rollback_moves_its_claim(town):
+    assert rename(town.ann, "Owl") == "Owl"
+    town.world.use([game(unique=False)], allow_harm=True)
+    town.world.advance(1)
+    assert rename(town.ann, "Lark") == "Lark"
+    town.world.use([game()])
+    town.world.login("ann")
+    assert rename(town.bob, "lark") == "taken"
+    town.world.advance(1)
+    assert rename(town.bob, "Owl") == "Owl"
 
 
 def test_an_earlier_name_is_reserved_at_the_next_login():
