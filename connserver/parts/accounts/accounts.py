@@ -96,7 +96,8 @@ class Accounts(Part):
         """Create a player with an account name, and the hash of its password from a former server.
 
         The internal method `fill` then runs on that player with the `arguments`. The result has the login
-        name as `user`. A name that is registered already is refused with `taken`, and nothing changes.
+        name as `user`. A name that is registered already is refused with `taken`, and nothing changes. If
+        `fill` fails or refuses, the player is erased again, and the import is refused with `not_filled`.
         """
         if not isinstance(self._credentials, ImportingCredentials):
             raise TypeError(f"accounts {self.name}: pass `verify_imported` to Accounts before you import")

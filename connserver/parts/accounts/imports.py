@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypedDict
 
-from connserver import Context, Object, Plugin, Refused, Reply, sensitive
+from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.auth.player_keys import keyless_player
 from connserver.parts import part
 from connserver.parts.accounts.credentials import IMPORTED, Credentials
@@ -74,9 +74,25 @@ class ImportingCredentials(Credentials):
         self.take_name(ctx, me, player, VERIFIED, scheme)
         user = ctx._create_user(player)
         reply = ctx.call(user, self._set_up_player, name=me.named)
-        if fill:
-            ctx.call(user, fill, **arguments)  # if it fails, it is parked until a fix
-        return reply
+        return ctx.call(user, fill, then=self._finish_import, **arguments) if fill else reply
+
+    @part.internal("finish-import")
+    def _finish_import(self, ctx: Context, me: AccountName, result: Result) -> ImportedAccount | Reply:
+        """A player without their data is erased, which frees the name for a corrected import."""
+        if result.ok:
+            return {"user": me.player}
+        cause = result.reason or result.code or result.error
+        return ctx.call(ctx.objects.user(me.player), self._erase_player, then=self._refuse, cause=cause)
+
+    @part.internal("cancel-import")
+    def _erase_player(self, ctx: Context, me: Object) -> None:
+        ctx.erase_user(me)
+
+    @part.internal("refuse-import")
+    def _refuse(self, ctx: Context, me: Object, result: Result, cause: str) -> None:
+        raise Refused(
+            "not_filled", f"the account was not imported, because filling its player failed: {cause}"
+        )
 
     @part.internal("import-player")
     def _set_up_player(self, ctx: Context, me: Object, name: str) -> ImportedAccount:

@@ -1,5 +1,7 @@
 """A game's own handlers ask about friends and blocks, record a room's chat, and have unique names."""
 
+from functools import partial
+
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Refused, RoomObject, method, shared
@@ -182,9 +184,9 @@ def test_a_block_that_races_with_a_watch_ends_it(seed):
 def test_a_block_that_races_with_a_search_reaches_the_match(seed):
     world = TestWorld([game()], groups=3, seed=seed, delay_s=0.2)
     ann, bob = world.login("ann"), world.login("bob")
-    world.together(lambda: bob.call("room.join", room="duel"), lambda: bob.call("blocks.add", name=ann.user))
-    world.advance(2)
-    assert ok(bob.call("duel.ask", room=ok(bob.call("room.join", room="duel"))["room"]))["blocked"]
+    join = partial(bob.call, "room.join", room="duel")
+    joined, _ = world.together(join, partial(bob.call, "blocks.add", name=ann.user))
+    assert ok(bob.call("duel.ask", room=joined["room"]))["blocked"]
 
 
 def test_without_the_option_a_room_fails_with_advice():
@@ -272,7 +274,8 @@ def test_overlapping_renames_leave_one_claim_for_each_name(seed):
 
 def test_a_name_that_was_changed_during_a_rollback_moves_its_claim(town):
     assert rename(town.ann, "Owl") == "Owl"
-    town.world.use([game(unique=False)], allow_harm=True)
+    with pytest.warns(UserWarning, match="no longer declared"):
+        town.world.use([game(unique=False)], allow_harm=True)
     town.world.advance(1)
     assert rename(town.ann, "Lark") == "Lark"
     town.world.use([game()])

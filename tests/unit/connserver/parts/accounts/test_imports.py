@@ -18,10 +18,10 @@ class Player(Object):
 BCRYPT = hashes.bcrypt.using(rounds=4)
 
 
-def start(**options):
+def start(end_of_fill=""):
     names = {}
-    exec(HEAD + python_blocks("players.md")[4], names)
-    world = TestWorld([names["plugin"]], groups=3, **options)
+    exec(HEAD + python_blocks("players.md")[4].rstrip() + end_of_fill, names)
+    world = TestWorld([names["plugin"]], groups=3)
     return world, world.guest("script", roles=["importer"])
 
 
@@ -63,9 +63,24 @@ def test_an_import_takes_effect_once_whatever_crashes():
     world.check()
 
 
+@pytest.mark.parametrize("failure", ["Refused('taken', 'too rich')", "KeyError"])
+def test_a_player_who_cannot_be_filled_is_not_imported(failure):
+    world, importer = start(f"\n    if gold > 99: raise {failure}")
+    row = {"name": "ann", "old_hash": BCRYPT.hash("plum"), "gold": 100}
+    for step in world.steps_of(lambda: importer.call("old.import", **row)):
+        assert importer.call("old.import", **row)["code"] == "not_filled", step
+        assert len(world.all("player")) == 1 and not world.all("account-name"), step
+    world.incidents.clear()
+    user = importer.call("old.import", **row | {"gold": 80})["user"]
+    assert enter(world, "phone", "plum")["user"] == user
+    assert not world.parked and not world.discarded
+    world.check()
+
+
 def test_rows_that_cannot_work_are_refused():
     world, importer = start()
-    assert importer.call("old.import", name="ann", old_hash="5f4dcc3b", gold=1)["code"] == "bad_hash"
+    for old_hash in ("5f4dcc3b", BCRYPT.hash("x")[:50], f"{BCRYPT.hash('x')} "):
+        assert importer.call("old.import", name="ann", old_hash=old_hash, gold=1)["code"] == "bad_hash"
     assert importer.call("old.import", name="a", old_hash=BCRYPT.hash("x"), gold=1)["code"] == "bad_name"
     assert world.guest("eve").call("old.import", name="ann", old_hash="", gold=1)["error"] == "forbidden"
     assert not world.all("account-name")
