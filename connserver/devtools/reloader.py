@@ -79,6 +79,8 @@ class Synced:
     impacts: Sequence[str] = ()
     listed: Sequence[str] = ()
     """The names of all plugins in the folders."""
+    unlisted: Sequence[str] = ()
+    """The other plugins that stay attached."""
 
 
 class ReloadReporter(Protocol):
@@ -337,6 +339,8 @@ class Reloader:
                 listed_before=record.read_text(encoding="utf-8").split() if record.exists() else None,
                 on_detached=self._report_detached,
             )
+        for name in synced.unlisted if not self._reporter.is_synced else ():
+            self._reporter.reload(f"{name}: attached, but saving reloads it only if cluster.toml lists it")
         with suppress(OSError):  # a full disk has its own alert
             replace_file(record, "\n".join(synced.listed), sync=False)
         return replace(synced, parked=parked)
@@ -380,10 +384,13 @@ def sync_plugins(
     packages = {name: pack_folder(folder) for name, folder in folders.items()}
     changed: list[str] = []
     rollouts: dict[str, Rollout] = {}
+    unlisted: list[str] = []
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
         if listed_before is None or name in listed_before:
             roll_out(admin, Change(action="detach", name=name), groups, show=show)
             on_detached(name)
+        else:
+            unlisted.append(name)
     for name, folder in folders.items():
         package = packages[name]
         source = str(folder.resolve())
@@ -415,7 +422,7 @@ def sync_plugins(
             changed.append(name)
     invisible = {name: rollout.invisible for name, rollout in rollouts.items() if rollout.invisible}
     impacts = [text for each in rollouts.values() for text in each.impacts]
-    return Synced(changed, invisible, impacts=impacts, listed=list(folders))
+    return Synced(changed, invisible, impacts=impacts, listed=list(folders), unlisted=unlisted)
 
 
 def _refuse_losses(

@@ -194,6 +194,8 @@ class DevReporter(TerminalReporter):
         self._origins = origins
         self.overlay_key = ""
         self._lag_ms = config.local.lag_ms
+        files = config.gateway.files
+        self._missing_files = files if files and files != config.local.page_files else None
         self._is_public = is_public
         self.is_synced = False
         self.debugger: Debugger | None = None
@@ -233,6 +235,8 @@ class DevReporter(TerminalReporter):
             print_json(addresses, pretty=False)
         else:
             echo(f"page      {' '.join(urls) or 'none (there is no folder `web`)'}")
+            if self._missing_files:
+                echo(f"          {self._missing_files} does not exist; build it, then start `dev` again")
             if output:
                 echo(f"output    {output}")
                 echo("          open it once to see plugin output in the page, and do not share it")

@@ -144,6 +144,7 @@ def test_a_sync_detaches_only_what_the_file_has_lost(tmp_path: Path) -> None:
     detached: list[str] = []
     synced = sync_plugins(cluster, {toys: 250}, listed_before=["toys", "gone"], on_detached=detached.append)
     assert (detached, synced.changed, synced.listed) == (["gone"], [], ["toys"])
+    assert synced.unlisted == ["attached"]
     assert cluster.switched_groups == [0, 1]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -45,3 +46,10 @@ def test_gateways_that_crashed_must_stay_up_before_the_start_is_complete(
     assert not is_complete(10, "starting", restarts=2)
     assert not is_complete(11, "ready", restarts=2)
     assert is_complete(13, "ready", restarts=2)
+
+
+def test_a_build_that_is_missing_is_named(tmp_path, capsys):
+    config = ClusterConfig()
+    config = replace(config, gateway=replace(config.gateway, files=tmp_path / "dist"))
+    DevReporter(config, (), as_json=False).up([])
+    assert "dist does not exist; build it" in capsys.readouterr().out
