@@ -4,7 +4,8 @@ Start with `primary`: input arrives through `inbound_streams`, `intake` executes
 each output back until the log entry that caused it has committed. Under load, users take turns in
 `request_queue`. `outbox_delivery` sends calls to other groups, and `backup` applies the entries of another
 primary. `quarantine` refuses the requests that have crashed or hung workers, and `commands` answers
-operators. `tick_timer` schedules the ticks, and `split_attempts` waits until the group can be split.
+operators. `tick_timer` schedules the ticks, `split_attempts` waits until the group can be split, and
+`drain` names the stages in which a grant ends.
 
 Outputs reach gateways exactly once:
 

@@ -40,6 +40,7 @@ from partition.objects.tables.image_tables import ImageSnapshot
 from partition.serving.commands.waiting_commands import COMMAND_WAIT_S, WaitingCommand
 from partition.serving.commit_queue import CommitQueue, Released
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
+from partition.serving.drain import Drain, DrainReason, DrainStage
 from partition.serving.early_outputs import EarlyOutputs
 from partition.serving.end_of_turn import EndOfTurn
 from partition.serving.entry_encoding import EntryEncoder, causes_of
@@ -109,7 +110,6 @@ class Primary:
     """Executes a group's input under one grant.
 
     `applied` is the committed op that the group's state reflects. `split_off()` returns `Backup.split_off`.
-    `draining` is set during a handoff, when no more input is accepted.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class Primary:
         self._split_off = split_off
         self.queue = CommitQueue(applied, applied, has_lease)
         self._early_outputs = EarlyOutputs(group, self.queue)
-        self.draining = False
+        self._drain: Drain | None = None
         self._encoder = EntryEncoder()
         self._loop: Loop = loop
         self._streams = streams
@@ -143,8 +143,6 @@ class Primary:
         self._intake = intake
         self._log = log
         self._set_socket_reading = set_reading
-        self._drain_requested = False
-        """A handoff has begun, but accepted input must be executed first."""
         self._deliver = deliver
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
@@ -153,12 +151,7 @@ class Primary:
         self._snapshots: list[tuple[int, ImageSnapshot, OnSnapshot]] = []
         """The snapshots that await the commit of their op, oldest first."""
         self._committed_outbox = CommittedOutbox(group.outbox)
-        self._drained = self._stopped = False
-        self._on_drained: Callable[[], object] = log.drained
-        self._is_split = False
-        """The group has been split, so nothing more may be executed under this grant."""
-        self._is_retired = False
-        """The drain has begun in `retire`, so `resume` must not cancel it."""
+        self._stopped = False
         self._archived = 0
         """The last op that was reported to the log as no longer needed, at the time `_archived_at`."""
         self._archived_at = loop.time()
@@ -346,7 +339,8 @@ class Primary:
     def run_command(self, number: int, operate: Callable[[], object]) -> None:
         """Run an operator's command; its result or ClusterError is sent when it has committed."""
         if self.draining or self._splits.pending is not None:
-            doing = "being split" if self._splits.pending or self._is_split else "moving to another node"
+            is_split = self._drain is not None and self._drain.reason is DrainReason.SPLIT
+            doing = "being split" if self._splits.pending or is_split else "moving to another node"
             why = f"group {self.group.group} is {doing}; nothing was changed: {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
@@ -458,9 +452,10 @@ class Primary:
         # The group's time advances when it executes something.
         if is_tick_far and self._ticks.checked_at != self.group.turn.now:
             self._ticks.bring_forward(now)
-        if self.draining and self.queue.all_committed and not self._drained:
-            self._drained = True
-            self._on_drained()
+        drain = self._drain
+        if drain is not None and drain.stage is DrainStage.COMMITTING and self.queue.all_committed:
+            drain.stage = DrainStage.DONE
+            drain.on_done()
 
     def _gathers_changes(self, now: float) -> bool:
         """Whether the turn stays open, until an earlier entry has committed or until the next tick."""
@@ -558,7 +553,7 @@ class Primary:
         `number` identifies the admin request to answer. `on_split` is called when the entry has committed,
         and must end the grant.
         """
-        if self.draining or self._drain_requested or self._splits.pending is not None:
+        if self._drain is not None or self._splits.pending is not None:
             doing = "waiting for its calls in flight" if self._splits.pending else "moving"
             why = f"group {self.group.group} is {doing}; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
@@ -579,8 +574,7 @@ class Primary:
             reply = AdminReply.failure(success.number, ClusterError(str(refusal)))
         else:
             reply = success
-            self.draining = self._is_split = True
-            self._on_drained = on_split
+            self._drain = Drain(DrainReason.SPLIT, on_split, DrainStage.COMMITTING)
         turn = self._finish_turn()
         turn.replies.append(reply)
         self.enqueue(turn)
@@ -594,45 +588,46 @@ class Primary:
 
     def drain(self) -> None:
         """Accept no more input, for a handoff; `Log.drained` is called when all entries have committed."""
-        if self._slices:
-            self._drain_requested = True  # accepted input must be executed, as its senders do not repeat it
-        elif not self.draining:
-            self._drain()
+        self._request_drain(Drain(DrainReason.HANDOFF, self._log.drained))
 
     def retire(self, end_grant: Callable[[], object]) -> None:
         """Drain, and then call `end_grant`, unless a handoff or a split is about to end the grant anyway."""
-        if not (self.draining or self._drain_requested):
-            self._is_retired = True
-            self._on_drained = end_grant
-            self.drain()
+        self._request_drain(Drain(DrainReason.RETIREMENT, end_grant))
+
+    @property
+    def draining(self) -> bool:
+        """Whether no input is accepted."""
+        return self._drain is not None and self._drain.stage is not DrainStage.REQUESTED
 
     @property
     def is_drained(self) -> bool:
         """Whether no input is accepted, and everything has committed."""
-        return self._drained
+        return self._drain is not None and self._drain.stage is DrainStage.DONE
+
+    def _request_drain(self, drain: Drain) -> None:
+        self._drain = self._drain or drain
+        if not self._slices:
+            self._drain_if_requested()
 
     def _drain_if_requested(self) -> None:
-        if self._drain_requested:
-            self._drain()
-
-    def _drain(self) -> None:
-        self._drain_requested = False
+        drain = self._drain
+        if drain is None or drain.stage is not DrainStage.REQUESTED:
+            return
         self._splits.cancel()
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()
-        self.draining = True
+        drain.stage = DrainStage.COMMITTING
         self._flush.mark()
 
     def resume(self) -> None:
         """Accept input again: the handoff was cancelled."""
-        self._drain_requested = False
-        if self.draining and not (self._is_split or self._is_retired):
-            self.draining = False
-            self._drained = False
-            postponed, self._postponed = self._postponed, []
-            for action in postponed:
-                action()
-            self._flush.mark()
+        if self._drain is None or self._drain.reason is not DrainReason.HANDOFF:
+            return
+        self._drain = None
+        postponed, self._postponed = self._postponed, []
+        for action in postponed:
+            action()
+        self._flush.mark()
 
     def has_uncommitted(self) -> bool:
         """Whether executed entries have not committed. Ends and discards the current turn."""

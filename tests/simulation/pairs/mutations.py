@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from connserver.admin.plugins import plugin_secrets
@@ -12,10 +12,11 @@ from connserver.admin.plugins.rollback_target import RollbackChoice
 from connserver.cluster.plugin_changes import ChangeRecords
 from partition.process import plugin_commands
 from partition.serving.commands import operator_requests
+from partition.serving.drain import DrainStage
 from partition.serving.primary import Primary
 from tests.simulation.swarm.cluster.environment import Patch
 
-_drain = Primary._drain
+_split_now = Primary._split_now
 _resume = Primary.resume
 
 
@@ -31,16 +32,16 @@ def _skip(*arguments: object, **named: object) -> None:
     pass
 
 
-def _resume_as_drained(primary: Primary) -> None:
-    was_drained = primary._drained
+def _remember_drain(primary: Any) -> None:
+    primary.was_drained = primary.is_drained
     _resume(primary)
-    primary._drained = was_drained
 
 
-def _drain_again(primary: Primary) -> None:
-    """Let the next handoff work after `_resume_as_drained`, so that only a split is affected."""
-    primary._drained = False
-    _drain(primary)
+def _split_as_drained(primary: Any, *arguments: Any) -> None:
+    """After a cancelled handoff, take a split's drain for done, so that it never ends the grant."""
+    _split_now(primary, *arguments)
+    if primary.draining and getattr(primary, "was_drained", False):
+        primary._drain.stage = DrainStage.DONE
 
 
 MUTATIONS = {
@@ -55,7 +56,7 @@ MUTATIONS = {
         "is not the committed state",
     ),
     "cancelled_handoff_blocks_split": Mutation(
-        [(Primary, "resume", _resume_as_drained), (Primary, "_drain", _drain_again)],
+        [(Primary, "resume", _remember_drain), (Primary, "_split_now", _split_as_drained)],
         "handoff/failover@0/lagging_target",
         "a command does not end",
     ),
