@@ -21,6 +21,8 @@ A node that joins a group and is later removed takes these steps:
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import LeasePromise
 from gossip.consensus.protocol import (
@@ -56,8 +58,22 @@ BROADCAST_EVERY = 8
 """Once in this many Recover rounds, a node that lost its log asks all nodes instead of only its peers."""
 
 
+class Tenure(Enum):
+    """Whether this node keeps its replica."""
+
+    STAYING = auto()
+    LEAVING = auto()
+    """It has stopped acknowledging, and is asking whether it may drop its log. It can still stay."""
+    RELEASED = auto()
+    """It has given up its log, and only waits to be dropped. This is final."""
+
+
 class Learner(Recovery):
-    """The layer that handles everything outside the current configuration."""
+    """The layer that handles everything outside the current configuration.
+
+    It owns the attributes that `__init__` sets. Of the lower layers' state, it decides `placement`, and sets
+    `view` and `status` when it starts as a learner, enters a configuration or is released.
+    """
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
@@ -73,11 +89,9 @@ class Learner(Recovery):
         self.log_requests = 0  # selects the node that `tick_learner` asks next
         self.recover_rounds = 0  # see BROADCAST_EVERY
         self.asked_at: dict[str, float] = {}  # by node: when it was last asked for its log
-        self.is_leaving = False  # it has stopped acknowledging, and is asking whether it may drop its log
+        self.tenure = Tenure.STAYING
         self.left_write = 0
         """The write of the Left record, after which the host drops this replica; 0 if there is none."""
-        self.is_released = False
-        """Whether this replica has given up its log, and only waits to be dropped."""
 
     @property
     def position(self) -> ConfigId:
@@ -170,7 +184,8 @@ class Learner(Recovery):
 
     def reset_view_state(self) -> None:
         self.learners = {}
-        self.is_leaving = False
+        if self.tenure is Tenure.LEAVING:
+            self.tenure = Tenure.STAYING
         super().reset_view_state()
 
     def _discard_log(self, era: int, status: Status) -> None:
@@ -190,7 +205,7 @@ class Learner(Recovery):
         Rule 15: it counts towards no quorum, and can only lead to a log being copied in one direction or the
         other.
         """
-        if self.is_released:
+        if self.tenure is Tenure.RELEASED:
             return
         match message:
             case CurrentConfig():
@@ -293,7 +308,7 @@ class Learner(Recovery):
 
     def on_current_config(self, sender: str, message: CurrentConfig) -> None:
         """Handle news of a later configuration, which proves that its reconfiguration entry has committed."""
-        if self.is_released or (message.era, config_number(message.view)) <= self.position:
+        if self.tenure is Tenure.RELEASED or (message.era, config_number(message.view)) <= self.position:
             return
         if self.status in WITHOUT_LOG:
             self.lose_log(message.era, message.nodes, config_number(message.view))
@@ -378,7 +393,7 @@ class Learner(Recovery):
         Returns False if this replica has no log and must recover first.
         """
         self.leave_if_released()
-        if self.is_released:
+        if self.tenure is Tenure.RELEASED:
             return True
         if self.status in WITHOUT_LOG:
             return False
@@ -402,15 +417,16 @@ class Learner(Recovery):
 
     def leave_if_released(self) -> None:
         """Rule 16: if this node is neither a member nor a target, drop the log once that is safe."""
-        if self.is_released or not self.is_learner or self.target_nodes is None:
+        if self.tenure is Tenure.RELEASED or not self.is_learner or self.target_nodes is None:
             return
-        was_leaving = self.is_leaving
+        was_leaving = self.tenure is Tenure.LEAVING
         reconfig_entry = self.reconfig_entry
         # An appended reconfiguration entry can still commit, even if the target has changed since.
         is_next_member = reconfig_entry is not None and self.me in reconfig_entry.nodes
-        self.is_leaving = self.me not in self.target_nodes and not is_next_member
-        if not self.is_leaving:
+        if self.me in self.target_nodes or is_next_member:
+            self.tenure = Tenure.STAYING
             return
+        self.tenure = Tenure.LEAVING
         if self.status in WITHOUT_LOG:
             self._release(self.view, self.placement)
         elif not was_leaving or self.now - self.last_round_at >= self.host.timing.suspicion:
@@ -432,7 +448,7 @@ class Learner(Recovery):
         self._discard_log(self.era, Status.BLANK)
         self.adopt_placement(nodes)
         self.view = view
-        self.is_released = True
+        self.tenure = Tenure.RELEASED
         self.peers = {}
         if has_record:
             self.left_write = self.write(Left(self.group, self.era, view, nodes), sync=True)
@@ -480,7 +496,7 @@ class Learner(Recovery):
             self.lose_log(message.era, message.placement, config_number(message.view))
         elif self._is_left_over(message):
             self._release(self.view, self.placement)
-        elif self.is_leaving and message.nonce == self.nonce:
+        elif self.tenure is Tenure.LEAVING and message.nonce == self.nonce:
             self.answers[sender] = message
             self._leave_if_safe()
         else:

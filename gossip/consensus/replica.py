@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from connserver.protocol.ids import GroupId
+from gossip.consensus.learner import Tenure
 from gossip.consensus.protocol import (
     PARTICIPATING,
     CurrentConfig,
@@ -476,7 +477,7 @@ class Replica(Reconfiguration):
     def _ack(self) -> None:
         self.ack_due = False
         # No acknowledgement before an install is durable (rule 2), or while leaving the group (rule 16).
-        if self.durable_head < 0 or self.is_primary or self.is_leaving:
+        if self.durable_head < 0 or self.is_primary or self.tenure is Tenure.LEAVING:
             return
         message = PrepareOk(
             self.group, self.era, self.view, self.durable_head, self.barrier_seen, self.worker_ready

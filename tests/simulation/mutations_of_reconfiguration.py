@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from gossip.consensus.learner import Learner
+from gossip.consensus.learner import Learner, Tenure
 from gossip.consensus.protocol import FIRST_CONFIG, ExitView, JoinView, PrepareOk, Status, config_number
 from gossip.consensus.reconfiguration import Reconfiguration
 from gossip.consensus.records import DurableGroup, Entered, Left, Replay
@@ -142,7 +142,7 @@ def _() -> list[Patch]:
 
     def on_foreign_message(self: Any, sender: str, message: Any) -> None:
         is_vote = isinstance(message, ExitView | JoinView) and message.era == self.era
-        takes_part = self.status in (Status.NORMAL, Status.VIEW_CHANGE) and not self.is_released
+        takes_part = self.status in (Status.NORMAL, Status.VIEW_CHANGE) and self.tenure is not Tenure.RELEASED
         if is_vote and takes_part and message.view >= self.view:
             self.peers.setdefault(sender, self.peer_state(sender))
             self._handle_in_group(sender, message)
@@ -170,7 +170,7 @@ def _() -> list[Patch]:
 
     def leave(self: Any) -> None:
         original(self)
-        if self.is_leaving and not self.is_released:
+        if self.tenure is Tenure.LEAVING:
             self._release(self.view, self.placement)
 
     return [(Learner, "leave_if_released", leave)]
@@ -182,7 +182,7 @@ def _() -> list[Patch]:
 
     def leave(self: Any) -> None:
         original(self)
-        if self.is_leaving and self.status is Status.NORMAL:
+        if self.tenure is Tenure.LEAVING and self.status is Status.NORMAL:
             self._release(self.view, self.placement)
 
     return [(Learner, "leave_if_released", leave)]
