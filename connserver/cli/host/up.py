@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import replace
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -39,6 +40,27 @@ from connserver.util.resolver import RESOLVER
 
 if TYPE_CHECKING:
     from connserver.admin.host.supervision import Companion, Reporter
+    from connserver.admin.restore.source import Selection
+
+
+class _Mode(Enum):
+    """What this process is."""
+
+    FOREGROUND = auto()
+    SERVICE = auto()
+    LAUNCHER = auto()
+    """`up --detach`, which checks and confirms the start, and then shows the progress of its child."""
+    DETACHED = auto()
+    """The launcher's child, which supervises."""
+
+    @classmethod
+    def of(cls, *, detach: bool, report_fd: int | None) -> _Mode:
+        """Tell the mode from the options and the environment."""
+        if detach:
+            return cls.LAUNCHER
+        if report_fd is not None:
+            return cls.DETACHED
+        return cls.SERVICE if NOTIFY_SOCKET in os.environ else cls.FOREGROUND
 
 
 @click.command("up")
@@ -103,32 +125,63 @@ def up_command(
       cs-cluster up cluster.toml --from game.backup
       cs-cluster up --from offsite:my-bucket/game --before update
     """
-    if not detach:
+    mode = _Mode.of(detach=detach, report_fd=report_fd)
+    if mode is not _Mode.LAUNCHER:
         system.hold_hangup()
     options = context.find_root().obj
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
-    if not backup:
-        if at or before or cluster_id or leave_out or dry_run:
-            raise click.UsageError(
-                "--at, --before, --leave-out, --dry-run and --cluster-id need --from; to take an existing "
-                "game back, use `cs-cluster restore`"
-            )
+    if backup:
+        from connserver.admin.restore.source import Selection
+
+        selection = Selection(backup, at, before, cluster_id, can_ask())
+        cluster_file = file or options["cluster"] or "cluster.toml"
+        config = _restore(
+            context, cluster_file, selection, leave_out, yes=yes, dry_run=dry_run, as_json=as_json
+        )
+        if config is None or not _announce_restore(config, backup, as_json=as_json):
+            return 0
+    elif at or before or cluster_id or leave_out or dry_run:
+        raise click.UsageError(
+            "--at, --before, --leave-out, --dry-run and --cluster-id need --from; to take an existing "
+            "game back, use `cs-cluster restore`"
+        )
+    else:
         config = _load_config(context, file)
-        if report_fd is None:  # otherwise the `up --detach` that started this process has done it
+        if mode is not _Mode.DETACHED:
             clear_abandoned_staging(config)
             _check_start(config, yes=yes)
-    else:
-        from connserver.admin.restore.source import Selection
-        from connserver.cli.host.new_game import preview_without_settings, restore_new_game
+    if mode is not _Mode.DETACHED:  # a restore can have made it a copy
+        announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
+    companion = pending_restore(config)
+    match mode:
+        case _Mode.FOREGROUND:
+            return _supervise(context, config, partial(TerminalReporter, as_json=as_json))
+        case _Mode.SERVICE:
+            return _run_service(config, companion)
+        case _Mode.LAUNCHER:
+            return _start_in_background(config, is_restored=companion is not None, as_json=as_json)
+        case _Mode.DETACHED:
+            assert report_fd is not None
+            return _run_detached(context, config, PipeReporter(system.import_descriptor(report_fd)))
 
-        cluster_file = file or options["cluster"] or "cluster.toml"
-        selection = Selection(backup, at, before, cluster_id, can_ask())
-        if dry_run and not Path(cluster_file).exists():
-            result = preview_without_settings(Path(cluster_file), selection, as_json=as_json)
-            if as_json:
-                print_json(result)
-            return 0
-        config, result = restore_new_game(
+
+def _restore(
+    context: click.Context,
+    cluster_file: str,
+    selection: Selection,
+    leave_out: tuple[str, ...],
+    *,
+    yes: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> ClusterConfig | None:
+    """Load a backup into a new cluster, and return its configuration. A dry run returns None."""
+    from connserver.cli.host.new_game import preview_without_settings, restore_new_game
+
+    if dry_run and not Path(cluster_file).exists():
+        plan = preview_without_settings(Path(cluster_file), selection, as_json=as_json)
+    else:
+        config, plan = restore_new_game(
             Path(cluster_file),
             partial(_host_config, context, cluster_file),
             selection,
@@ -137,31 +190,22 @@ def up_command(
             dry_run=dry_run,
             as_json=as_json,
         )
-        if dry_run:
-            if as_json:
-                print_json(result)
-            return 0
-        if (owner := Locations(config).owner).uid != system.user_id():
-            start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
-            echo(f"{backup} is loaded. Start the cluster with {start}.", err=as_json)
-            return 0
-        if not as_json:
-            echo(f"{backup} is loaded; the cluster starts.")
-    if report_fd is None:  # a restore can have made it a copy
-        announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
-    companion = pending_restore(config)
-    if detach:
-        return _start_in_background(config, is_restored=companion is not None, as_json=as_json)
-    if report_fd is None:
-        if NOTIFY_SOCKET in os.environ:
-            return _run_service(config, companion)
-        return _supervise(context, config, partial(TerminalReporter, as_json=as_json))
-    reporter = PipeReporter(system.import_descriptor(report_fd))
-    try:
-        return _supervise(context, config, lambda config: reporter)
-    except ConnServerError as error:
-        reporter.end(str(error))  # ignored if `end` was called before
-        raise
+        if not dry_run:
+            return config
+    if as_json:
+        print_json(plan)
+    return None
+
+
+def _announce_restore(config: ClusterConfig, backup: str, *, as_json: bool) -> bool:
+    """Say that a backup is loaded, and return whether this account can start its cluster."""
+    if (owner := Locations(config).owner).uid != system.user_id():
+        start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
+        echo(f"{backup} is loaded. Start the cluster with {start}.", err=as_json)
+        return False
+    if not as_json:
+        echo(f"{backup} is loaded; the cluster starts.")
+    return True
 
 
 def _host_config(context: click.Context, file: str | None) -> ClusterConfig:
@@ -189,6 +233,14 @@ def _supervise(
         echo(f"{config.cluster.name} is being restored, and then starts again.", err=True)
         await_restore(config)
         config = _load_config(context, str(config.file))
+
+
+def _run_detached(context: click.Context, config: ClusterConfig, reporter: PipeReporter) -> int:
+    try:
+        return _supervise(context, config, lambda config: reporter)
+    except ConnServerError as error:
+        reporter.end(str(error))  # ignored if `end` was called before
+        raise
 
 
 def _run_service(config: ClusterConfig, companion: Companion | None) -> int:
