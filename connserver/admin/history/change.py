@@ -26,9 +26,6 @@ class Change:
 
     `position` orders the changes of an object and its timers, and ends with the row's op and number. For an
     entity or its timer, `stored_as` is the id that the row has in the table.
-
-    If a plan leaves out some of a change, such as a spent timer, `recorded` is all of it. `binds` is the
-    object that must still be treated as one whose timer was changed.
     """
 
     oid: int
@@ -42,8 +39,6 @@ class Change:
     after: Image | None
     masking: Masking = field(default_factory=Masking, compare=False, repr=False)
     stored_as: int = 0
-    recorded: Change | None = field(default=None, compare=False, repr=False)
-    binds: int = 0
 
     @property
     def key(self) -> tuple[int, ...]:

@@ -42,6 +42,7 @@ from connserver.admin.undo.ordering import newest_first
 from connserver.admin.undo.past import Past
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
+from connserver.admin.undo.trimmed import TrimmedChange, as_recorded
 from connserver.cluster.admin_api.stamp import Stamp
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, named_id, parse_oid
@@ -193,7 +194,7 @@ def plan_undo(
 
 def _as_recorded(rows: Iterable[Change]) -> list[Change]:
     """Return the rows as the history has them, before `Ties` left out their spent timers."""
-    return [row.recorded or row for row in rows]
+    return [as_recorded(row) for row in rows]
 
 
 def _can_be_undone(row: Change) -> bool:
@@ -244,7 +245,9 @@ def _changed_fields(row: Change) -> set[str]:
 
 def _target_of(row: Change) -> int:
     """Return the object whose timer a row changes, or 0."""
-    return row.binds or int(timer_of(row).get("target", 0))
+    if isinstance(row, TrimmedChange) and row.timer_target:
+        return row.timer_target
+    return int(timer_of(row).get("target", 0))
 
 
 def _object_of(row: Change) -> int:
@@ -374,7 +377,9 @@ class _Planner:
             reversible = list(refusal.rest)
             left_alone += refusal.left
         self._plan.skipped += [row for row in left_alone if not is_empty(row)]
-        changed = _as_recorded(row for row in reversible if row.recorded or not is_empty(row))
+        changed = _as_recorded(
+            row for row in reversible if isinstance(row, TrimmedChange) or not is_empty(row)
+        )
         if changed:
             self._plan.undone.append(changed)
 
@@ -741,5 +746,5 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
                 state = change.before
                 change = next(newer, None)
             if state is not None:
-                empty = replace(timer_change, oid=target, before=state, after=state, recorded=None, binds=0)
+                empty = replace(as_recorded(timer_change), oid=target, before=state, after=state)
                 rows.append(empty)

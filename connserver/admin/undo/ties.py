@@ -32,6 +32,7 @@ from connserver.admin.undo.plan import (
     only_creates_avatar,
     volatile_paths,
 )
+from connserver.admin.undo.trimmed import trimmed
 from partition.interface.objects import TIMER
 
 Planner = Callable[[list[Change], Options], Plan]
@@ -130,11 +131,11 @@ class Ties:
     def _without_spent(self, row: Change, *, sets_spent: bool, ends_spent: bool) -> list[Change]:
         """Return what the planner sees of a row that may set a spent timer, end one, or both.
 
-        The spent timer's side of the change becomes None. See `Change` for `recorded` and `binds`.
+        The spent timer's side of the change becomes None.
         """
         target = timer_of(row).get("target", 0)
         if self._is_gone(target or row.oid):
-            return [replace(row, before=None, after=None, recorded=row)]
+            return [trimmed(row, None, None)]
         if not target:
             return [row]
         successor = self._consequences.continued.get(row.key)
@@ -143,15 +144,13 @@ class Ties:
         # A target that is neither the user's nor created by these actions still counts as having a changed
         # timer, so later changes of its fields can conflict (see `MergeRules.has_timer`).
         is_private = target in self._own_timer_targets or target in self._consequences.created
-        trimmed = replace(row, recorded=row, binds=0 if is_private else target)
-        if ends_spent:
-            trimmed = replace(trimmed, before=None)
-        if sets_spent or successor:
-            trimmed = replace(trimmed, after=None)
+        before = None if ends_spent else row.before
+        after = None if sets_spent or successor else row.after
+        rest = trimmed(row, before, after, 0 if is_private else target)
         if successor is None:
-            return [trimmed]
+            return [rest]
         # The timer has only set itself again since, so this action counts as having set the pending one.
-        return [trimmed, replace(successor, action=row.action, user=row.user)]
+        return [rest, replace(successor, action=row.action, user=row.user)]
 
     def _is_gone(self, oid: int) -> bool:
         """Whether an earlier undo has removed an object that had acted since that undo was planned."""
