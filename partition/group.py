@@ -115,47 +115,13 @@ class Group:
             session_max_age_s=session_max_age_s,
             history=history,
         )
-        self.first_partition = core.first_partition
-        self.turn = core.turn
-        self.system_objects = core.objects
-        self.sessions = core.sessions
-        self.rooms = core.rooms
-        self.timers = core.timers
-        self.transients = core.transients
-        self.rounds = core.rounds
-        self.outbox = core.outbox
-        self.router = core.router
-        self.outcomes = core.outcomes
-        self.calls = core.calls
-        self.reply_sender = core.reply_sender
-        self.rejections = core.rejections
-        self.loans = core.loans
-        self.executor = core.executor
-        self.retries = core.executor.retries
-        self.timer_runs = core.timer_runs
-        self.user_hooks = core.user_hooks
-        self.stops = core.stops
-        self.states = core.states
+        self._adopt_core()
         self.recall = Recall(core)
-        self._avatar_deletions = core.avatar_deletions
-
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.jobs = Jobs(core, background)
         self.searches = Searches(core, secret)
         self.held = HeldCalls(core.turn, self.request)
-        self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
-        self.input_replies = InputReplies(dispatcher, core.turn, core.rejections)
-        self.worlds = WorldServices(core, self.input_runs, self.input_replies, limits)
-        self.inputs = InputRequests(
-            rooms=core.rooms,
-            runs=self.input_runs,
-            replies=self.input_replies,
-            held=self.held,
-            dispatcher=dispatcher,
-            turn=core.turn,
-            limits=limits,
-            avatar_input=self.worlds.inputs.run,
-        )
+        self._build_inputs()
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync, room_idle_s, secret)
         self.people = People(core, self.room_services.members.attendance)
@@ -177,20 +143,7 @@ class Group:
         self.http = HttpRequests(core, self.session_services, self.people, self._http_answers)
         self.applying = Applying(core, self.session_services, self.http.replays)
         self.replayer = Replayer(core, self.applying)
-        self.scheduler = Scheduler(
-            core,
-            sync=self.sync,
-            rooms=self.room_services,
-            sessions=self.session_services,
-            worlds=self.worlds,
-            waiting_logins=self._logins,
-            inputs=self.input_runs,
-            held_calls=self.held,
-            http_answers=self._http_answers,
-            jobs=self.jobs,
-            searches=self.searches,
-            replayer=self.replayer,
-        )
+        self._build_scheduler()
         self.secrets = PluginSecrets(core.objects, core.first_partition, host.decrypt)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
         self.undos = Undos(core, self.worlds.zones, self.recall)
@@ -218,6 +171,68 @@ class Group:
             self.splitter, self.sync.followed_fields,
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
+
+    def _adopt_core(self) -> None:
+        """Give the parts of the core short names."""
+        core = self.core
+        self.first_partition = core.first_partition
+        self.turn = core.turn
+        self.system_objects = core.objects
+        self.sessions = core.sessions
+        self.rooms = core.rooms
+        self.timers = core.timers
+        self.transients = core.transients
+        self.rounds = core.rounds
+        self.outbox = core.outbox
+        self.router = core.router
+        self.outcomes = core.outcomes
+        self.calls = core.calls
+        self.reply_sender = core.reply_sender
+        self.rejections = core.rejections
+        self.loans = core.loans
+        self.executor = core.executor
+        self.retries = core.executor.retries
+        self.timer_runs = core.timer_runs
+        self.user_hooks = core.user_hooks
+        self.stops = core.stops
+        self.states = core.states
+        self._avatar_deletions = core.avatar_deletions
+
+    def _build_inputs(self) -> None:
+        """Build the path of real-time inputs, and the worlds that it leads to."""
+        core = self.core
+        dispatcher = self.dispatcher
+        limits = self.limits
+        self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
+        self.input_replies = InputReplies(dispatcher, core.turn, core.rejections)
+        self.worlds = WorldServices(core, self.input_runs, self.input_replies, limits)
+        self.inputs = InputRequests(
+            rooms=core.rooms,
+            runs=self.input_runs,
+            replies=self.input_replies,
+            held=self.held,
+            dispatcher=dispatcher,
+            turn=core.turn,
+            limits=limits,
+            avatar_input=self.worlds.inputs.run,
+        )
+
+    def _build_scheduler(self) -> None:
+        core = self.core
+        self.scheduler = Scheduler(
+            core,
+            sync=self.sync,
+            rooms=self.room_services,
+            sessions=self.session_services,
+            worlds=self.worlds,
+            waiting_logins=self._logins,
+            inputs=self.input_runs,
+            held_calls=self.held,
+            http_answers=self._http_answers,
+            jobs=self.jobs,
+            searches=self.searches,
+            replayer=self.replayer,
+        )
 
     def load(self, on_turn: Callable[[Turn], None] | None = None, era: int = NO_ERA) -> None:
         """Load sessions, rooms, outbox messages and timers from the store. `era` is that of the group's log.
