@@ -57,7 +57,15 @@ from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject, ObjectDeleted, Operation, Refusal, Return, error_of
+from partition.messages.operations import (
+    CallMode,
+    CallObject,
+    ObjectDeleted,
+    Operation,
+    Refusal,
+    Return,
+    error_of,
+)
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.receivers import with_failures
 from partition.messages.search_operations import SEARCH
@@ -267,8 +275,6 @@ class Calls:
             continuation=continuation,
             named=call.named,
             sensitive=sensitive,
-            is_quiet=call.missing_ok,
-            missing_ok=call.missing_ok,
             runs_once=call.runs_once,
             sender=call.sender,
             client_waits=call.deferred and continuation != 0 and caller.is_client,
@@ -277,6 +283,8 @@ class Calls:
             is_visit=call.is_visit,
             is_forwarded=call.is_forwarded,
         )
+        if call.missing_ok:
+            operation = operation.in_mode(CallMode.OPTIONAL)
         method = self._outcomes.dispatcher.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
             self.borrowing.emit(method, operation, call, question)
@@ -370,7 +378,7 @@ class Calls:
         # `missing_ok` excuses only a missing target, and not another object that the method has looked for.
         if outcome.error is not None and outcome.error.error == "not_found" and me not in self._store:
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
-            if call.missing_ok:
+            if call.mode is CallMode.OPTIONAL:
                 outcome.error = None
         self.finish(call, outcome)
 
@@ -388,8 +396,7 @@ class Calls:
     def _report_unawaited(self, call: CallObject, error: ClientError, *, has_failed: bool) -> None:
         """Tell operators about an error that no caller will see."""
         is_reported = False
-        # `missing_ok` also sets `is_quiet`, but `run` has already removed the one error that it excuses.
-        is_excused = call.is_quiet and not call.missing_ok
+        is_excused = call.mode in (CallMode.SERVER, CallMode.HOOK)
         if not is_excused and not self._router.quarantined:
             is_reported = self._outcomes.dispatcher.report_unheard(
                 call.method, call.target, call.caller, error
@@ -601,7 +608,7 @@ def policy_of(call: CallObject) -> policies.Policy:
         return policies.CALL
     if call.continuation or call.sensitive:  # sensitive arguments must not stay stored
         return policies.AWAITED_CALL
-    return policies.STORED if call.is_hook else policies.CALL
+    return policies.STORED if call.mode is CallMode.HOOK else policies.CALL
 
 
 def _missing(oid: int) -> Refusal:

@@ -7,12 +7,13 @@ defaults. A field named `question` is the request that awaits the operation's re
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import Any, Final, TypeAlias
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE
-from connserver.protocol.records import Record, Row, field
+from connserver.protocol.records import Record, Row, field, replace
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.pending_requests import PendingRequest, RequestKey
 from partition.messages.reruns import Chunks, Rerun
@@ -488,12 +489,27 @@ class Hear(Operation, tag="bot.hear"):
 # --- objects --------------------------------------------------------------------------------------------
 
 
+class CallMode(Enum):
+    """Who has made a call, and so which of its errors operators hear of if nothing awaits it.
+
+    A value has the stored flags `is_quiet`, `missing_ok` and `is_hook`.
+    """
+
+    PLAIN = False, False, False
+    """A plugin's call. Every error is reported."""
+    OPTIONAL = True, True, False
+    """A plugin's call with `missing_ok`. A missing target is no error."""
+    SERVER = True, False, False
+    """The server's call, as for a handler that had to wait. No refusal is reported."""
+    HOOK = True, False, True
+    """Like SERVER, for a hook with the policy STORED."""
+
+
 class CallObject(Operation, tag="call"):
     """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
-    For `named` and `sensitive`, see `Call`. `is_quiet`: the server has made the call for a handler that had
-    to wait, so a missing target is no mistake. A call with `missing_ok` sets it too. `is_hook` and
-    `runs_once` select the policies STORED and ONCE.
+    For `named` and `sensitive`, see `Call`. The private flags store the `mode`, and the public ones are
+    independent of each other. `runs_once` selects the policy ONCE.
     For `sender` and `position`, see `partition.kernel.waiting.call_order`; a call without a sender has no
     order. `failures`: how many attempts in a row had failed when it last had to wait or move.
     """
@@ -505,9 +521,9 @@ class CallObject(Operation, tag="call"):
     continuation: int
     named: str = ""
     sensitive: tuple[str, ...] = ()
-    is_quiet: bool = False
-    missing_ok: bool = False
-    is_hook: bool = False
+    _is_quiet: bool = field(default=False, name="is_quiet")
+    _missing_ok: bool = field(default=False, name="missing_ok")
+    _is_hook: bool = field(default=False, name="is_hook")
     runs_once: bool = False
     sender: int = 0
     client_waits: bool = False
@@ -519,6 +535,20 @@ class CallObject(Operation, tag="call"):
     """It is a run of a `ctx.each`. A failure is parked even if it is awaited, because `then` only counts."""
     is_forwarded: bool = False
     """It is all that a client's request does; see `partition.loading.object_methods`."""
+
+    @property
+    def mode(self) -> CallMode:
+        """PLAIN, unless the call comes from `in_mode`."""
+        if self._missing_ok:
+            return CallMode.OPTIONAL
+        if self._is_hook:
+            return CallMode.HOOK
+        return CallMode.SERVER if self._is_quiet else CallMode.PLAIN
+
+    def in_mode(self, mode: CallMode) -> CallObject:
+        """Return this call in another mode."""
+        is_quiet, missing_ok, is_hook = mode.value
+        return replace(self, _is_quiet=is_quiet, _missing_ok=missing_ok, _is_hook=is_hook)
 
     @property
     def plain_arguments(self) -> Fields:

@@ -129,7 +129,7 @@ def without_continuation(operation: op.Operation) -> op.Operation:
     """Turn a run of a sweep into a call that nothing awaits."""
     call = call_of(operation)
     assert call is not None
-    call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
+    call = replace(call, continuation=0).in_mode(op.CallMode.OPTIONAL)
     if isinstance(operation, world.CallEntity):
         return replace(operation, call=call, kind="")
     return replace(operation, call=call) if isinstance(operation, op.Borrow) else call
@@ -145,7 +145,7 @@ def with_failures(operation: op.Operation, failures: int) -> op.Operation:
 def notices_of(operation: op.Operation, error: op.Refusal) -> Iterator[op.Operation]:
     """Yield the operations for those who await an operation that is given up."""
     if (call := call_of(operation)) is not None and call.continuation:
-        is_tolerated = call.missing_ok and error.error == "not_found"
+        is_tolerated = call.mode is op.CallMode.OPTIONAL and error.error == "not_found"
         yield op.Return(call.continuation, None, None if is_tolerated else error, unchanged=True)
     if isinstance(operation, op.Borrow | op.RoomHook) and operation.room:
         yield op.ReleaseRoom(operation.room)

@@ -7,6 +7,7 @@ from partition.messages.callers import Caller
 from partition.messages.launches import Launch
 from partition.messages.operations import (
     Binding,
+    CallMode,
     CallObject,
     Fields,
     Loan,
@@ -102,7 +103,7 @@ class CallEntity(Operation, tag="entity.call"):
     @property
     def is_deferred(self) -> bool:
         """See `Operation`."""
-        return self.call.is_quiet and not (self.call.missing_ok or self.call.is_hook)
+        return self.call.mode is CallMode.SERVER
 
 
 NOT_VISITED = Refusal("not_found", "the entity was removed, or has another kind", "cs.not_visited")

@@ -16,7 +16,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.archive.in_flight import InFlight
-from partition.messages.operations import CallObject, Return, UndoTransaction, WriteBack
+from partition.messages.operations import CallMode, CallObject, Return, UndoTransaction, WriteBack
 from partition.messages.world_operations import CallEntity, Handover
 from partition.objects.stored_form import DamagedObject
 from partition.objects.tracking.edits import edited_image
@@ -63,7 +63,9 @@ def calls_in(in_flight: InFlight) -> Iterator[tuple[str | None, str | None, str]
     """
     for operation in in_flight.operations:
         match operation:
-            case (CallObject() as call) | CallEntity(call=call, result=None, world="") if not call.is_quiet:
+            case (CallObject() as call) | CallEntity(call=call, result=None, world="") if (
+                call.mode is CallMode.PLAIN
+            ):
                 numbers = {
                     name: value
                     for name, value in call.arguments.items()

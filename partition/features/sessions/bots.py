@@ -20,7 +20,7 @@ from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import BotAct, BotUpdate
 from partition.kernel.handlers.invocation import stored_call
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import ActAsBot, CallObject, Hear, Send, Update, UpdateAsBot
+from partition.messages.operations import ActAsBot, CallMode, CallObject, Hear, Send, Update, UpdateAsBot
 from partition.messages.pending_requests import PendingRequest
 
 JOIN, LEAVE, SEND, REMOVE = "join", "leave", "send", "remove"
@@ -134,8 +134,7 @@ class Bots:
                 arguments=arguments,
                 caller=caller,
                 continuation=0,
-                is_quiet=True,
-            ),
+            ).in_mode(CallMode.SERVER),
         )
 
     def _find(self, name: str, plugin: str) -> Session | None:

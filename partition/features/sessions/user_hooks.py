@@ -17,7 +17,7 @@ from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.methods import Method
 from partition.kernel.handlers.policies import COPYING_HOOK
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject, UserDeleted
+from partition.messages.operations import CallMode, CallObject, UserDeleted
 from partition.objects.schema.kinds import USER
 from partition.objects.tracking.storing import store_new
 
@@ -45,9 +45,7 @@ class UserHooks:
             arguments=offered,
             caller=caller,
             continuation=0,
-            is_quiet=True,
-            is_hook=True,
-        )
+        ).in_mode(CallMode.HOOK)
         if self._router.is_local(user):
             self._calls.run(call, user, error)
         else:

@@ -53,6 +53,7 @@ from partition.kernel.timers import Timer
 from partition.messages.operations import (
     Address,
     Borrow,
+    CallMode,
     CallObject,
     Refusal,
     ReleaseRoom,
@@ -381,7 +382,7 @@ class Borrowers:
         is_queued = self._executor.queue(invocation, replace(borrow, copies=[], to=address))
         if is_queued:
             self._release(borrow)  # the call ahead of it may create its target
-        elif borrow.call.missing_ok or borrow.timer:
+        elif borrow.call.mode is CallMode.OPTIONAL or borrow.timer:
             self._end(borrow, Outcome())
         else:
             self._end(borrow, Outcome(error=_not_found(borrow, address.oid)))
@@ -637,8 +638,8 @@ class Borrowers:
         self._release(borrow, outcome)
         if (session := call.caller.session) and borrow.question is not None:
             self._router.send_volatile(session, TransactionEnded(session, borrow.question.key))
-        if borrow.rerun is not None and borrow.rerun.may_fail:
-            call = replace(call, is_quiet=True)  # a dropped input or message is no incident
+        if borrow.rerun is not None and borrow.rerun.may_fail and call.mode is CallMode.PLAIN:
+            call = call.in_mode(CallMode.SERVER)  # a dropped input or message is no incident
         self._calls.finish(call, outcome, borrow.question)
         if borrow.room:  # `_begin` has kept the room open for this transaction
             self._router.send(call.target, ReleaseRoom(borrow.room))

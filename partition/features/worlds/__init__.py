@@ -20,7 +20,7 @@ bodies.
 * `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `spawn_points`, `population`: where entities appear, and when.
-* `instances`, `instance_exports`: the owners, expiry, deletion and export of instances.
+* `instances`, `instance_expiry`, `instance_exports`: the owners, expiry, deletion and export of instances.
 * `world_runs`, `entity_copies`: what worlds add to each handler, and how entities see each other.
 * `terrain`: changed and generated tiles.
 * `projectiles`: shots, and what they hit.

@@ -11,7 +11,7 @@ from partition.kernel.handlers.effects import Call
 from partition.kernel.handlers.methods import Method
 from partition.kernel.waiting.work import Work
 from partition.messages.callers import Caller
-from partition.messages.operations import CallObject
+from partition.messages.operations import CallMode, CallObject
 from partition.messages.world_operations import CallEntity
 
 
@@ -25,7 +25,7 @@ class _Deferrable(Work):
     def operation(self) -> CallEntity:
         """See `Work`."""
         entity = self.dispatcher.public_id(self.key)
-        call = CallObject(entity, *self._stored(), self.caller, 0, is_quiet=True, runs_once=True)
+        call = CallObject(entity, *self._stored(), self.caller, 0, runs_once=True).in_mode(CallMode.SERVER)
         return CallEntity(call, self.key)
 
     def restarted(self, call: Call) -> Call:

@@ -19,7 +19,7 @@ from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.invocation import Invocation
-from partition.messages.operations import CallObject, Return
+from partition.messages.operations import CallMode, CallObject, Return
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import NOT_VISITED, CallEntity
 
@@ -103,7 +103,7 @@ class EntityCalls:
                 return
         if routed.is_unheard:  # a sweep without a `then` waits only for the arrival
             self._router.send(call.continuation, Return(call.continuation, None))
-            call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
+            call = replace(call, continuation=0).in_mode(CallMode.OPTIONAL)
         self._calls.run(call, body, self._router.quarantined, routed.failures)
 
     def _run_request(self, routed: CallEntity, body: int) -> None:

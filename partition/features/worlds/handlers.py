@@ -25,7 +25,7 @@ from partition.kernel.handlers.policies import ARRIVAL, AVATAR_LEAVE, ENTITY_EVE
 from partition.kernel.suspects import key_of
 from partition.kernel.waiting.work import Repeat
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject
+from partition.messages.operations import CallMode, CallObject
 from partition.messages.world_operations import CallEntity, EntityMessage
 
 FAILED_THINK_S: Final = 5.0
@@ -101,8 +101,7 @@ class TickHandlers:
                 arguments=arguments,
                 caller=caller,
                 continuation=0,
-                is_quiet=True,
-            ),
+            ).in_mode(CallMode.SERVER),
             body,
         )
         invocation = Invocation(ARRIVAL, method, body, caller, arguments)
@@ -289,8 +288,6 @@ class TickHandlers:
             arguments={},
             caller=caller,
             continuation=0,
-            is_quiet=True,
-            is_hook=True,
-        )
+        ).in_mode(CallMode.HOOK)
         failed = Invocation(STORED, on_leave, body, caller, {}, error=outcome.error)
         return self._executor.execute(failed, CallEntity(call, body)) or Outcome()

@@ -3,8 +3,11 @@
 An instance has a `StoredInstance` from its first entity or state object until it is cleared. That record
 copies the `owner` of the state, so retention and erasure do not depend on the plugin that is running.
 
-An instance's *holder* is the avatar with whose user it is deleted: that of its owner, or else the one after
-which it is named.
+An instance's *owner* is the user that its state names. Its *holder* is the avatar with whose user it is
+deleted: that of its owner, or else the one after which it is named.
+
+All times here are world times, and the tolerances allow for avatars and owners that are on their way. Expiry
+follows Unix time, in `instance_expiry`.
 
 Invariant: the partition of an instance's `holder` has an `Ownership`, or a message to store one is on its
 way. If that finds the user deleted, the instance is deleted too.
@@ -15,7 +18,6 @@ from __future__ import annotations
 import re
 from collections import OrderedDict
 from math import inf
-from operator import itemgetter
 from typing import Final
 
 from connserver.cluster.messages import Image
@@ -28,6 +30,7 @@ from connserver.world.world import avatar_id
 from partition.declared.world_table import InstanceKind
 from partition.features.administration.objects import delete_object
 from partition.features.core import Core
+from partition.features.worlds.instance_expiry import InstanceExpiry
 from partition.features.worlds.layout import is_instance, place_of, world_of, zone_address
 from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import Ownership, StoredInstance, instance_id, ownership_id, ownerships
@@ -37,7 +40,7 @@ from partition.kernel.handlers.effects import ClearInstance, ClearInstancesOf
 from partition.kernel.scans import Scan
 from partition.kernel.signals import Signal
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject
+from partition.messages.operations import CallMode, CallObject
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import ClearZone, OwnerMissing, SetOwnership
 from partition.objects.schema.kinds import USER
@@ -54,9 +57,6 @@ ROUNDING_S: Final = 0.001
 IN_TRANSIT_S: Final = 1.0
 """An avatar that `on_join` has teleported into a new instance arrives within this time."""
 
-RECORDING_S: Final = 60.0
-"""An instance's `used_until` is set this far ahead, to save writes."""
-
 
 _seeded_reference = re.compile("([0-9a-f]{16})#").match
 
@@ -67,11 +67,7 @@ class Instances:
     def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner) -> None:
         self.evicted: Signal[[Entity]] = Signal()
         """An avatar is in an instance that was deleted with its user."""
-        self.expiring: dict[float, OrderedDict[str, float]] = {}
-        """By how long they are kept: when each instance that can expire last had a player, oldest first.
-
-        The times are Unix times, plus the stops since then.
-        """
+        self.expiry = InstanceExpiry(core)
         self._deletions: OrderedDict[int | str, tuple[float, Caller]] = OrderedDict()
         """When and by whom users, and the zones of their instances, have recently been deleted."""
         self._zones = zones
@@ -82,7 +78,6 @@ class Instances:
         self._outcomes = core.outcomes
         self._router = core.router
         self._scans = core.scans
-        self._stops = core.stops
         self._turn = core.turn
         core.outcomes.handle(ClearInstance, self._request_clearing)
         core.outcomes.handle(ClearInstancesOf, self._request_deletions)
@@ -95,7 +90,7 @@ class Instances:
 
         The visit also adds `holder` and `used_until` to the records of releases that lacked them.
         """
-        self.expiring = {}
+        self.expiry.clear()
         for world in self._dispatcher.plugins.worlds.values():
             for state in world.instances.values():
                 self._outcomes.image_listeners[state.kind.name] = lambda image, _: self._on_state(image)
@@ -104,18 +99,23 @@ class Instances:
     def _visit_all(self) -> Scan:
         for partition in self._objects.partitions(StoredInstance):
             for _, stored in self._objects.in_partition(StoredInstance, partition):
-                self._update(stored, stored, is_loading=True)
+                loaded = self._store_record(stored, stored)
+                self.expiry.resume(loaded)
+                self._zones.terrains.keeper.keep(loaded, is_urgent=False)
             yield 1
-        for kept_s, instances in self.expiring.items():
-            self.expiring[kept_s] = OrderedDict(sorted(instances.items(), key=itemgetter(1)))
+        self.expiry.sort()
 
     def _read(self, zone: str) -> StoredInstance | None:
         return self._objects.get(instance_id(zone), StoredInstance)
 
-    def _update(
-        self, former: StoredInstance | None, new: StoredInstance, *, is_loading: bool = False
-    ) -> None:
-        """Store a record if it has changed, and apply what follows from it."""
+    def _update(self, former: StoredInstance | None, new: StoredInstance) -> None:
+        """Store the record of an instance that is in use."""
+        new = self._store_record(former, new)
+        self.expiry.restart(new)
+        self._zones.terrains.keeper.keep(new, is_urgent=True)
+
+    def _store_record(self, former: StoredInstance | None, new: StoredInstance) -> StoredInstance:
+        """Store a record with its holder, tell the holders of a change, and cancel its expiry."""
         zone = new.zone
         new = replace(new, holder=_holder_of(new))
         if new != former:
@@ -127,9 +127,8 @@ class Instances:
             former_owner = former.owner if former else 0
             change = SetOwnership(new.holder, zone, owner=new.owner, former=former_owner)
             self._router.send(new.holder, change)
-        self._cancel_expiry(zone)
-        self._restart_expiry(new, is_loading=is_loading)
-        self._zones.terrains.keeper.keep(new, is_urgent=not is_loading)
+        self.expiry.cancel(zone)
+        return new
 
     # --- entities and players ---
 
@@ -141,14 +140,14 @@ class Instances:
             stored = StoredInstance(zone, self._turn.world_time)
             self._update(None, stored)
         else:
-            self._restart_expiry(stored)
+            self.expiry.restart(stored)
         if (state := self._kind_of(zone)) is not None and state.id_of(zone) not in self._store:
             self._create_state(stored, state)
 
     def note_players(self, zone: str) -> None:
         """Record that a zone has players now."""
         if is_instance(zone) and (stored := self._read(zone)) is not None:
-            self._restart_expiry(stored)
+            self.expiry.restart(stored)
 
     def was_reset(self, zone: str, left_at: float) -> bool:
         """Whether an instance has been cleared since an avatar went offline in it."""
@@ -200,8 +199,7 @@ class Instances:
             arguments=arguments,
             caller=SYSTEM_CALLER,
             continuation=0,
-            is_quiet=True,
-        )
+        ).in_mode(CallMode.SERVER)
         self._router.send(oid, call)
 
     def _on_state(self, image: Image) -> None:
@@ -291,48 +289,17 @@ class Instances:
 
     # --- expiry and clearing ---
 
-    def _restart_expiry(self, stored: StoredInstance, *, is_loading: bool = False) -> None:
-        """Count an instance's time without players from now, or when loading, from its stored time."""
-        now = self._turn.now
-        used_until = 0.0
-        world = self._dispatcher.plugins.worlds.get(world_of(stored.zone))
-        kept_s = inf
-        if world is not None and not stored.owner:  # one with an owner never expires
-            kept_s = world.declared.kept_s(place_of(stored.zone))
-        if kept_s < inf:
-            used_at = now
-            if is_loading and stored.used_until:
-                used_at = min(stored.used_until, now)
-            instances = self.expiring.setdefault(kept_s, OrderedDict())
-            instances[stored.zone] = used_at
-            instances.move_to_end(stored.zone)
-            is_current = used_at <= stored.used_until <= now + RECORDING_S
-            used_until = stored.used_until if is_current else now + RECORDING_S
-        if used_until != stored.used_until:
-            self._objects.put(instance_id(stored.zone), replace(stored, used_until=used_until))
-
-    def _cancel_expiry(self, zone: str) -> None:
-        for kept_s, instances in list(self.expiring.items()):
-            instances.pop(zone, None)
-            if not instances:
-                del self.expiring[kept_s]
-
     def expire_one(self) -> bool:
         """Delete one instance that has had no player for long enough. Returns whether there was one."""
-        now = self._turn.now
-        for kept_s, instances in self.expiring.items():
-            for name, occupied_at in instances.items():
-                unused_s = now - occupied_at - self._stops.seconds_since(occupied_at)
-                if unused_s < kept_s:
-                    break  # the following ones were used even later
-                zone = self._zones.loaded.get(name)
-                if zone and zone.players:
-                    continue
-                stored = self._read(name)
-                if stored and stored.state in self._store.lent:
-                    continue  # the transaction may be giving it an owner
-                self._on_clear(ClearZone(name))
-                return True
+        for name in self.expiry.expired():
+            zone = self._zones.loaded.get(name)
+            if zone and zone.players:
+                continue
+            stored = self._read(name)
+            if stored and stored.state in self._store.lent:
+                continue  # the transaction may be giving it an owner
+            self._on_clear(ClearZone(name))
+            return True
         return False
 
     def _request_clearing(
@@ -346,7 +313,7 @@ class Instances:
         caller = clear.caller or SYSTEM_CALLER
         stored = self._read(clear.zone)
         if (zone := self._zones.get(name)) is None:  # its map was removed, and may return
-            self._cancel_expiry(name)
+            self.expiry.cancel(name)
             return
         if stored is not None:
             if stored.state:
@@ -357,7 +324,7 @@ class Instances:
                 return  # for example, the deleted user had sold it
             # First, so that removals leave no vacancies, and the state is not created again.
             self._delete_record_and_state(stored, caller)
-        self._cancel_expiry(name)
+        self.expiry.cancel(name)
         if clear.deleted_user:
             self._note_deletion(name, caller)
         for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:

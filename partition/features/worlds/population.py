@@ -45,7 +45,7 @@ from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.system_objects import StoredRecord
 from partition.kernel.waiting.postponed import PROBE_S
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject
+from partition.messages.operations import CallMode, CallObject
 from partition.objects.record_ids import record_id
 
 SPAWNS_PER_TICK: Final = 64
@@ -258,12 +258,8 @@ class Spawner:
     def remove(self, entity: int, kind: EntityKind, caller: Caller) -> None:
         """Remove an entity, wherever it is."""
         method = f"{kind.kind.plugin}.{kind.kind.name}._remove"
-        self._router.send(
-            entity,
-            CallObject(
-                target=entity, method=method, arguments={}, caller=caller, continuation=0, is_quiet=True
-            ),
-        )
+        call = CallObject(target=entity, method=method, arguments={}, caller=caller, continuation=0)
+        self._router.send(entity, call.in_mode(CallMode.SERVER))
 
     def _occupants(self, zone: Zone) -> dict[str, int]:
         """Return the entities that a zone's spawn points have, wherever they are, by the point's name."""

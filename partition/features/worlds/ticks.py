@@ -140,7 +140,7 @@ class WorldTicks:
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         zones = self._zones
-        if not (zones.loaded or self._instances.expiring or zones.terrains.has_work):
+        if not (zones.loaded or self._instances.expiry or zones.terrains.has_work):
             return inf
         if self._work is not None or self._store.changed_entities or self._inputs.backlog.queues:
             return 0.0
