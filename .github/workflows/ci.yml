@@ -27,7 +27,7 @@ jobs:
     env:
       RELEASE: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # tests run the code of earlier releases
           persist-credentials: false
@@ -41,7 +41,7 @@ jobs:
         run: .ci/run
         timeout-minutes: 30
       - if: env.RELEASE == 'true'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - if: env.RELEASE == 'true'
@@ -55,10 +55,10 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         id: python
         with:
           python-version: "3.13"

@@ -12,7 +12,7 @@ from packaging.version import Version
 
 from connserver import __version__
 from connserver.cli import group
-from scripts.generate.copy_version import COPIES, with_current_version
+from scripts.generate.copy_version import COPIES, LICENCES, with_current_version
 from tests.support.commits import CHANGELOG, RELEASE_COMMITS, ROOT
 
 
@@ -24,6 +24,11 @@ def test_the_command_line_prints_the_version() -> None:
 def test_the_copies_are_current(name: str) -> None:
     text = (ROOT / name).read_text(encoding="utf-8")
     assert text == with_current_version(name), "run .venv/bin/python scripts/generate/copy_version.py"
+
+
+@pytest.mark.parametrize("name", LICENCES)
+def test_a_client_that_is_copied_has_the_licence(name: str) -> None:
+    assert (ROOT / name).read_bytes() == (ROOT / "LICENSE").read_bytes()
 
 
 def test_the_changelog_begins_with_this_version_and_has_the_commits_of_all_others() -> None:
