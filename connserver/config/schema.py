@@ -1,7 +1,7 @@
 """The settings of cluster.toml: one frozen dataclass per section, with defaults and ranges.
 
 Each key is defined only here (`[limits]` in `connserver.limits.Limits`). The reader, its "did you mean"
-hints, the digest and the test of the shipped cluster.toml all derive from these classes. A key's last word is
+hints, the digest and the reference's tables all derive from these classes. A key's last word is
 its unit. `rolling`, `stopped` or field metadata declare how a key can change (see `changes`).
 """
 

@@ -2,8 +2,8 @@
 
     .venv/bin/python scripts/generate/reference_tables.py
 
-Settings are described by their comments in the repository's cluster.toml, limits by their docstrings, and
-metrics by their help texts. `scripts/lint/lint_source.py` fails while a table is out of date.
+Settings are described in settings.toml beside this script, limits by their docstrings, and metrics by their
+help texts. `scripts/lint/lint_source.py` fails while a table is out of date.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import ast
 import inspect
 import json
 import re
+import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import MISSING, fields
 from itertools import pairwise
@@ -52,21 +53,19 @@ def table(columns: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
 
 
 def setting_tables() -> Iterator[str]:
-    text = (ROOT / "cluster.toml").read_text(encoding="utf-8")
-    sections: dict[str, str] = {}
-    for header, body in re.findall(r"^(\[\S+)(.*?)\n\n", text, re.MULTILINE | re.DOTALL):
-        sections.setdefault(header, body)  # of repeated tables, only the first has comments
-    for header, body in sections.items():
-        hint = get_type_hints(ClusterConfig)[header.strip("[]")]
-        section = get_args(hint)[0] if header.startswith("[[") else hint
-        yield f"### `{header}`"
-        if remark := body.partition("\n")[0].strip(" #"):
-            yield f"This section {remark}."
-        yield table(("Key", "Default", "Range", "Meaning"), setting_rows(section, body))
+    meanings = tomllib.loads(Path(__file__).with_name("settings.toml").read_text(encoding="utf-8"))
+    for name, hint in get_type_hints(ClusterConfig).items():
+        if name in ("file", "local"):
+            continue
+        repeated = get_args(hint)
+        yield f"### `[[{name}]]`" if repeated else f"### `[{name}]`"
+        if name == "rooms":
+            yield "This section applies to rooms that no plugin has declared with `@plugin.room`."
+        rows = setting_rows(repeated[0] if repeated else hint, meanings[name])
+        yield table(("Key", "Default", "Range", "Meaning"), rows)
 
 
-def setting_rows(section: type, toml: str) -> Iterator[tuple[str, ...]]:
-    comments = dict(re.findall(r"^(?:# )?(\w+) = .*? # (.*)", toml, re.MULTILINE))
+def setting_rows(section: type, meanings: dict[str, str]) -> Iterator[tuple[str, ...]]:
     hints = get_type_hints(section, include_extras=True)
     for key in fields(section):
         rules = [LIMIT_RANGES[key.name]] if section is limits.Limits else get_args(hints[key.name])
@@ -74,7 +73,7 @@ def setting_rows(section: type, toml: str) -> Iterator[tuple[str, ...]]:
         default = {MISSING: "required", None: "none"}.get(key.default) or f"`{json.dumps(key.default)}`"
         if any(setting.endswith(f".{key.name}") for setting in OPT_OUTS):
             default = "[automatic](#automatic-defaults)"
-        meaning = re.sub(r'"[^"]*"', r"`\g<0>`", comments[key.name])
+        meaning = re.sub(r'"[^"]*"', r"`\g<0>`", meanings[key.name])
         yield f"`{key.name}`", default, allowed, re.sub(r"docs/(\S+)\.md", r"[\1](../\1.md)", meaning)
 
 

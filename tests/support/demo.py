@@ -25,7 +25,7 @@ def start_demo(cluster: Cluster, *, suspicion_ms: int | None = None) -> str:
     text = (ROOT / "cluster.toml").read_text()
     text = re.sub(r":900([012])\b", lambda match: f":{cluster.ports[int(match[1])]}", text)
     if suspicion_ms:
-        text = re.sub(r"suspicion_ms = \d+", f"suspicion_ms = {suspicion_ms}", text)
+        text += f"\n[replication]\nsuspicion_ms = {suspicion_ms}\n"
     cluster.file.write_text(text)
     (cluster.folder / "plugins").symlink_to(ROOT / "plugins")
     give_database(cluster.folder / "state" / "demo" / "storage")

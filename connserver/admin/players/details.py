@@ -100,7 +100,7 @@ def show_user(admin: Admin, user: Name) -> PlayerDetails:
 
 @operation("user.payments", VIEWER, Effect.READS)
 def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
-    """List the changes of a player's last payments, from the history. Webhooks leave no other record."""
+    """List the changes of a player's last payments, from the history."""
     from connserver.admin.history.reading import open_history
     from connserver.admin.history.records import PaymentList, change_list
 

@@ -60,28 +60,6 @@ def test_the_shipped_file_is_valid(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.ci
-@pytest.mark.slow  # the quick suite must pass after a user has edited the file
-def test_the_shipped_file_shows_every_key_with_its_default_and_a_comment() -> None:
-    shown: dict[str, str] = {}
-    section = ""
-    for line in (ROOT / "cluster.toml").read_text().splitlines():
-        if match := re.match(r"\[+(\w+)\]+", line):
-            section = match[1]
-        elif match := re.match(r"(?:# )?([a-z_]+) = (.*?)\s+# (.+)", line):
-            shown.setdefault(f"{section}.{match[1]}", match[2])
-    missing = []
-    for name, section_type in _sections().items():
-        for item in dataclasses.fields(section_type):
-            key = f"{name}.{item.name}"
-            if key not in shown:
-                missing.append(key)
-            elif isinstance(item.default, int | str):
-                written = f'"{item.default}"' if isinstance(item.default, str) else str(item.default).lower()
-                assert shown[key] == written, f"{key} has another default than the file shows"
-    assert missing == []
-
-
 def _sections() -> dict[str, type]:
     hints = get_type_hints(ClusterConfig)
     del hints["file"], hints["local"]

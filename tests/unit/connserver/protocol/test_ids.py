@@ -75,7 +75,7 @@ def test_every_partition_has_one_group(firsts: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "12", "x" * 16, "1:", ":1", "65536:0", f"0:{LOCALS}", "-1:0", "1:1\n"])
-def test_an_invalid_id_is_quoted_in_the_error(text: str) -> None:
+def test_an_invalid_id_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"partition|local"):
         parse_oid(text)
 
