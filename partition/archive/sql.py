@@ -208,6 +208,8 @@ def _write_fenced(
             previous_op, first, last, current_round, previous_at, has_change_log = fenced_row
             if previous_op < request.expected_op:
                 raise _Rollback(previous_op)
+            if previous_op > request.expected_op:
+                request = without_moved_objects(request, last)
             _write_rows(connection, request, first, last, has_change_log=has_change_log)
             if request.causes is not None:
                 history.write(connection, group, request, previous_op, previous_at)
@@ -215,6 +217,17 @@ def _write_fenced(
     except _Rollback as rollback:
         return WentBack(rollback.archived_op)
     return Written(current_round)
+
+
+def without_moved_objects(request: Write, last: int) -> Write:
+    """Leave out what a split has moved beyond the group's `last` partition in the archive.
+
+    The former primary's write of that split can commit after its successor has connected. The successor then
+    repeats it, while the new group may already have archived later changes.
+    """
+    if not any(image.kind == GROUPS and image.oid >> 48 > last for image in request.images):
+        return request
+    return replace(request, images=[image for image in request.images if image.oid >> 48 <= last])
 
 
 def _insert_new_groups(connection: BoundedConnection, group: int, last: int, request: Write) -> None:

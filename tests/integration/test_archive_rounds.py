@@ -226,6 +226,22 @@ def test_a_split_moves_the_last_partitions_to_the_new_group(postgres: str) -> No
         write(0, 4, 2, Image(high, "thing", 1, b"4"))
 
 
+@pytest.mark.parametrize("whole", [False, True])
+def test_a_successor_can_repeat_a_split_that_has_committed_late(postgres: str, whole: bool) -> None:
+    ensure_schema(postgres, "demo", 1)
+    groups = Image(object_id(0, GROUPS_LOCAL), GROUPS_KIND, 1, msgpack.packb({"firsts": [0, 32_768]}))
+    moved = Image(object_id(60_000, 1), "thing", 1, b"old")
+    split = [groups, replace(groups, oid=object_id(32_768, GROUPS_LOCAL)), moved]
+    changed = replace(moved, data=b"new")
+    begin = split_base_op(1)
+    with access(postgres).connect("test", sql.WRITE_BOUNDS) as connection:
+        sql.write(connection, 0, 1, Write(2, 1, 0, split, False, 2))
+        sql.write(connection, 1, 2, Write(begin + 1, 1, begin, [changed], False, 2))
+        assert isinstance(sql.write(connection, 0, 1, Write(3, 2, 0, split, whole, 2)), Written)
+    with open_snapshot(access(postgres), 1) as snapshot:
+        assert changed in [image for batch in snapshot.batches() for image in batch]
+
+
 def test_the_refill_of_a_split_group_is_no_consistent_snapshot_and_no_backup(postgres: str) -> None:
     ensure_schema(postgres, "demo", 1)
     groups = Image(object_id(0, GROUPS_LOCAL), GROUPS_KIND, 1, msgpack.packb({"firsts": [0, 32_768]}))

@@ -23,6 +23,7 @@ from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase
 from partition.archive.outcomes import ArchiveStatus, Close, Finish, GroupRow, Open, Outcome, Woke, Write
+from partition.archive.sql import without_moved_objects
 from partition.objects.groups import GROUPS, NEXT_LOCAL, groups_in
 from partition.objects.rounds import ROUND
 from partition.objects.tables.bulk_load import BulkLoad
@@ -89,6 +90,8 @@ class Archive:
             return row
         if row.archived_op < order.expected_op:
             return row.archived_op
+        if row.archived_op > order.expected_op:
+            order = without_moved_objects(order, self.groups.partitions(group)[1])
         images = list(order.images)
         if order.whole:
             present = {image.oid for image in images}
