@@ -42,7 +42,8 @@ class PublicTests:
             kept = [statement for statement in kept if statement not in internal_statements]
             for statement in internal_statements:
                 removed.update(_affected_names(statement, tree))
-        path.write_text("\n".join(map(ast.unparse, kept)), encoding="utf-8")
+        if removed or kept != tree.body:
+            path.write_text("\n".join(map(ast.unparse, kept)), encoding="utf-8")
         return removed
 
     def _lost_fixtures(self, module: str) -> set[str]:

@@ -39,8 +39,9 @@ def prepare(release: str, folder: Path) -> None:
     for package in ("connserver", "partition", "gateway", "gossip"):
         shutil.rmtree(folder / package)
         (folder / package).symlink_to(ROOT / package)
-    for name in ("pyproject.toml", "connserver_plugins.py", "tests/conftest.py"):
+    for name in ("connserver_plugins.py", "tests/conftest.py"):
         (folder / name).unlink()
+    (folder / "pytest.ini").write_text("[pytest]\n", encoding="utf-8")  # a new warning is no break
 
 
 def failures_of(release: str, arguments: list[str]) -> set[str]:
