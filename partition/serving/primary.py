@@ -611,8 +611,10 @@ class Primary:
 
     def _drain_if_requested(self) -> None:
         drain = self._drain
-        if drain is None or drain.stage is not DrainStage.REQUESTED:
-            return
+        if drain is not None and drain.stage is DrainStage.REQUESTED:
+            self._stop_input(drain)
+
+    def _stop_input(self, drain: Drain) -> None:
         self._splits.cancel()
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()

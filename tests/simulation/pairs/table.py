@@ -20,7 +20,7 @@ from tests.simulation.swarm.cluster.operator import TracedProgress
 MOVING_PURSE = PURSES[1]
 """A split of group 0 gives it to the new group."""
 SPLIT_STEPS = ((Primary, "_split_now"), (Worker, "_promote"))
-HANDOFF_STEPS = ((Primary, "_drain"), (Worker, "_promote"))
+HANDOFF_STEPS = ((Primary, "_stop_input"), (Worker, "_promote"))
 
 
 def _reload(version: str, groups: str, admin: Admin) -> object:

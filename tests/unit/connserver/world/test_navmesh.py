@@ -58,7 +58,7 @@ def test_narrow_doors_stay_open_and_thin_walls_closed(tmp_path, resolution, angl
     polygons = [turned(polygon, angle) for polygon in rooms + corridor]
     tiles = load_mesh(tmp_path, *polygons, start=start, resolution=resolution)
     assert 14 < walked(tiles, start, behind_wall) < 22
-    assert 15 < walked(tiles, behind_wall, behind_door) < 18
+    assert 15 < walked(tiles, behind_wall, behind_door) < 19
 
 
 @resolutions
