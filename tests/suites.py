@@ -1,8 +1,9 @@
 """A pytest plugin that divides the tests into the quick suite (`./cs test`) and the slow one (`--slow`).
 
-Every test is in exactly one of them. A quick test needs no browser, compiler, Mono or root, and takes well
-under a second. `--all` runs both suites together, and tests that are selected by path, `-k` or `-m` run
-whichever suite they are in. Outside Linux, the slow suite is skipped.
+Every test is in exactly one of them. A *portable* test needs no browser, compiler, Mono or root, and takes
+well under a second. The cheapest of those are the quick suite; the others are listed in left_to_ci.txt, which
+marks them `ci`. `--all` runs both suites together, and tests that are selected by path, `-k` or `-m` run
+whichever suite they are in. Outside Linux, only the portable tests run.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Generator
+from functools import cache
+from math import inf
 from pathlib import Path
 from typing import NoReturn
 
@@ -18,7 +21,13 @@ import pytest
 ROOT = Path(__file__).resolve().parent
 
 QUICK = ("unit", "scenarios", "plugins", "simulation", "smoke")
-"""The directories of the quick suite, except for their tests that are marked `slow`."""
+"""The directories of the quick suite, except for their tests that are marked `slow` or `ci`."""
+
+LEFT_TO_CI = ROOT / "left_to_ci.txt"
+LEFT_OUT = """\
+This was the quick suite. It left out the costlier unit tests, and all real clusters but one.
+  ./cs test -m ci     runs those that CI runs, in about six minutes
+  ./cs test --slow    runs all of them, in about an hour; some need root, Chromium or g++"""
 
 NOT_APPLICABLE = "not applicable: "
 """The prefix of a skip reason that --fail-on-skip allows, because no tool or permission is missing."""
@@ -34,6 +43,8 @@ RUNS_SLOW_SUITE = sys.platform == "linux"
 SLOW_SUITE_SKIP = f"{NOT_APPLICABLE}the slow suite needs Linux"
 PORTABLE = (ROOT / "integration" / "test_storage_loopback.py",)
 """The files of the slow suite that run on every system nevertheless."""
+
+HAS_RUN = pytest.StashKey[bool]()
 
 
 class SkippedModule(pytest.Module):
@@ -53,7 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for marker in (
         "slow(after=0): in the slow suite, except for the first `after` cases of a parametrized test",
-        "ci: a slow test that .ci/run also runs without --release",
+        "ci: a test of the slow suite that .ci/run also runs without --release",
         *(f"{marker}(reason): needs {name}" for marker, (name, _) in PLATFORMS.items()),
     ):
         config.addinivalue_line("markers", marker)
@@ -75,24 +86,46 @@ def is_in_quick_directory(path: Path) -> bool:
     return not path.is_relative_to(ROOT) or path.relative_to(ROOT).parts[0] in QUICK
 
 
-def quick_tests(items: list[pytest.Item]) -> set[pytest.Item]:
+@cache
+def left_to_ci() -> dict[str, int]:
+    """Return the listed files and functions, each with the number of its first cases that stay quick."""
+    lines = LEFT_TO_CI.read_text(encoding="utf-8").splitlines() if LEFT_TO_CI.exists() else []
+    entries = (line.partition(" ") for line in lines if not line.startswith("#"))
+    return {name: int(kept or 0) for name, _, kept in entries}
+
+
+def costly_tests(portable: list[pytest.Item]) -> set[pytest.Item]:
+    listed = left_to_ci()
+    cases: Counter[str] = Counter()
+    costly = set()
+    for item in portable:
+        function = item.nodeid.partition("[")[0]
+        cases[function] += 1
+        if cases[function] > listed.get(function, listed.get(function.partition("::")[0], inf)):
+            costly.add(item)
+    return costly
+
+
+def portable_tests(items: list[pytest.Item]) -> list[pytest.Item]:
     paths = set(filter(is_in_quick_directory, {item.path for item in items}))
     cases: Counter[str] = Counter()
-    quick = set()
+    portable = []
     for item in items:
         function = item.nodeid.partition("[")[0]
         cases[function] += 1
         slow = item.get_closest_marker("slow")
         if item.path in paths and (slow is None or cases[function] <= slow.kwargs.get("after", 0)):
-            quick.add(item)
-    return quick
+            portable.append(item)
+    return portable
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keep the quick suite from even importing the other directories."""
-    if collection_path.parent == ROOT and selected_suite(config) == "quick":
+    """Keep the quick suite from even importing the other directories, and the files that it leaves to CI."""
+    if selected_suite(config) != "quick":
+        return None
+    if collection_path.parent == ROOT:
         return None if is_in_quick_directory(collection_path) else True
-    return None
+    return True if collection_path.relative_to(ROOT.parent).as_posix() in left_to_ci() else None
 
 
 def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
@@ -103,15 +136,29 @@ def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    portable = portable_tests(items)
+    costly = costly_tests(portable)
+    for item in costly:
+        item.add_marker(pytest.mark.ci)
     if not RUNS_SLOW_SUITE:
-        for item in set(items) - quick_tests(items):
+        for item in set(items).difference(portable):
             if item.path not in PORTABLE:
                 item.add_marker(pytest.mark.skip(SLOW_SUITE_SKIP))
     if suite := selected_suite(config):
-        quick = quick_tests(items)
+        quick = set(portable) - costly
         selected = quick if suite == "quick" else set(items) - quick
         config.hook.pytest_deselected(items=[item for item in items if item not in selected])
         items[:] = [item for item in items if item in selected]
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    has_run = config.stash.get(HAS_RUN, False) and not hasattr(config, "workerinput")
+    if has_run and selected_suite(config) == "quick":
+        config.get_terminal_writer().line(f"\n{LEFT_OUT}")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    session.config.stash[HAS_RUN] = not session.config.option.collectonly
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

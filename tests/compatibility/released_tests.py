@@ -72,9 +72,7 @@ def main(release: str = next(reversed(RELEASE_COMMITS)), *arguments: str) -> int
         problems += [f"{test} passes; remove it" for test in sorted(listed - failed)]
     for problem in problems:
         print(f"{problem} in {CHANGED_RESULTS.relative_to(ROOT)}")
-    print(
-        f"{release}: {len(failed & listed)} tests fail for a recorded reason, and {len(failed - listed)} without one"
-    )
+    print(f"{release}: {len(failed)} tests fail, {len(failed & listed)} of them for a recorded reason")
     return int(bool(problems))
 
 

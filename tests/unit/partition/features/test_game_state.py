@@ -228,7 +228,6 @@ def test_authors_and_newcomers_see_a_merged_change_at_once(crowded, name, is_rev
     assert are_current(world, [*clients, newcomer])
 
 
-@pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("event", ["failover", "split", "reload"])
 def test_merged_changes_survive(crowded, event):
     world, clients = crowded
@@ -244,7 +243,7 @@ def test_merged_changes_survive(crowded, event):
     world.check()
 
 
-@pytest.mark.filterwarnings("ignore")
+@pytest.mark.filterwarnings("ignore:Released clients", "ignore:kind live. .* is no longer declared")
 def test_clients_follow_reloads_and_rollbacks():
     world, clients = play(stateless())
     for plugin, expected in [

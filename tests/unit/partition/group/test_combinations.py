@@ -118,6 +118,7 @@ def test_a_user_moved_into_a_room_gets_its_volatile_values() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.* is no longer the kind of users")
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_a_timer_is_held_while_its_callback_takes_other_arguments() -> None:
     newer = Plugin("meet", version="2.0.0")
     newer.kind("person")(Person)

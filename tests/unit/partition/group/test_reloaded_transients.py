@@ -97,6 +97,7 @@ def warnings_for(world: TestWorld, plugin: Plugin) -> list[str]:
 @pytest.mark.parametrize("count", [2, 400])
 @pytest.mark.parametrize("is_renamed", [False, True])
 @pytest.mark.parametrize(("before", "after"), [*permutations(STORAGE, 2), ("fast", "fast")])
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_a_moved_field_keeps_its_value(before: str, after: str, is_renamed: bool, count: int) -> None:
     world, name = match(before, count), "discs" if is_renamed else "pucks"
 
@@ -143,6 +144,7 @@ def test_the_stored_value_does_not_return_after_the_moved_field_was_emptied() ->
 
 @pytest.mark.parametrize("count", [2, 400])
 @pytest.mark.parametrize("when", ["live", "unread", "loading"])
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_migration_converts_fast_fields_once(when: str, count: int) -> None:
     def speed_up(fields: Fields) -> Fields:
         for puck in fields["pucks"].values():
@@ -165,6 +167,7 @@ def test_a_migration_converts_fast_fields_once(when: str, count: int) -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), list(permutations(STORAGE, 2)))
+@pytest.mark.filterwarnings("ignore:A rollback will be refused", "ignore:Released clients may misread")
 def test_a_migration_reads_a_field_that_moves(before: str, after: str) -> None:
     def migrate(fields: Fields) -> Fields:
         fields["goals"] += 1
@@ -179,6 +182,7 @@ def test_a_migration_reads_a_field_that_moves(before: str, after: str) -> None:
     assert state(world) == {"pucks": pucks(2, spin=1), "goals": 4}
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused", "ignore:Released clients may misread")
 def test_a_migration_can_still_tell_that_a_stored_field_is_absent() -> None:
     def migrate(fields: Fields) -> Fields:
         try:
@@ -202,6 +206,7 @@ def test_a_migration_can_still_tell_that_a_stored_field_is_absent() -> None:
         (lambda fields: {"goals": 7 + len(fields.pop("pucks"))}, 9, 0),
     ],
 )
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_migration_changes_only_the_transient_fields_that_it_names(
     migration: Callable[[Fields], Fields], goals: int, kept: int
 ) -> None:
@@ -307,6 +312,7 @@ class OptionalPuck(TypedDict, total=False):
 @pytest.mark.parametrize("count", [2, 400])
 @pytest.mark.parametrize("storage", ["fast", "transient"])
 @pytest.mark.parametrize("loss", ["only field", "field", "misfit", "key"])
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_discarded_values_do_not_return_after_a_crash(loss: str, storage: str, count: int) -> None:
     world = match(storage, count)
     versions = {

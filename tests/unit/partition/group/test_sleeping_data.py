@@ -171,6 +171,7 @@ def test_the_work_does_not_grow_with_what_is_asleep(operation: str) -> None:
 
 
 @pytest.mark.parametrize("has_crashed", [False, True])
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_sleeping_entity_is_migrated_once(has_crashed: bool) -> None:
     world = asleep(FEW)
     world.use([game("schema")])

@@ -14,7 +14,10 @@ from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin
 from tests.support.plugin_folders import plugin_folder
 
-pytestmark = pytest.mark.filterwarnings("ignore::connserver.errors.PluginWarning")
+pytestmark = pytest.mark.filterwarnings(
+    "ignore:.*(inherits `|is not `.*` as in|objects share the one)",
+    "ignore:.*(unless a decorator runs it|which is no Buyer)",
+)
 
 HEAD = """
 import functools, logging, re, typing

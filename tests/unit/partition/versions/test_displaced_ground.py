@@ -62,7 +62,6 @@ def test_a_basement_needs_consent_only_under_built_tiles(tmp_path: Path) -> None
     assert [world.tile("walls", 22, 3, elevation=y) for y in (0, -3)] == [0, 7]
 
 
-@pytest.mark.filterwarnings("ignore")
 def test_a_map_that_was_edited_while_detached_is_checked_too(tmp_path: Path) -> None:
     world = TestWorld(house(tmp_path))
     world.set_tile("walls", 22, 3, 7)

@@ -411,7 +411,9 @@ def test_a_late_thread_does_not_load_a_replaced_plugin_set(
 def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp_path: Path) -> None:
     needed = tmp_path / "needed"
     needed.touch()
-    folder = plugin_folder(tmp_path / "pets", "pets", pets(1, f"open({str(needed)!r})\n"), version="1.1")
+    folder = plugin_folder(
+        tmp_path / "pets", "pets", pets(1, f"open({str(needed)!r}).close()\n"), version="1.1"
+    )
     world.change("reload", "pets", folder)
     needed.unlink()
     starts = new_version_manager(world.config, tmp_path / "n2", 0)
@@ -473,7 +475,7 @@ def test_a_rolled_back_version_is_imported_only_while_its_migrations_are_needed(
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::connserver.errors.PluginWarning")
+@pytest.mark.filterwarnings("ignore:.*objects share the one")
 def test_a_reload_a_check_and_a_start_report_a_warning_with_its_file(world: World, tmp_path: Path) -> None:
     code = pets(1, "@plugin.kind('toy')\nclass Toy(Object):\n    _log = []\n")
     folder = plugin_folder(tmp_path / "pets", "pets", code)
@@ -510,7 +512,7 @@ def test_a_fixed_option_changes_only_without_objects_or_with_a_migration(
 def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Path) -> None:
     needed, folder = tmp_path / "needed", tmp_path / "pets"
     needed.touch()
-    world.install(plugin_folder(folder, "pets", laps(False) + f"open({str(needed)!r})\n"))
+    world.install(plugin_folder(folder, "pets", laps(False) + f"open({str(needed)!r}).close()\n"))
     world.store.put(Image(OID, "pet", 1, msgpack.packb({"name": "rex", "noise": 1})))
     needed.unlink()
     worker = new_version_manager(world.config, tmp_path / "n2", 0)

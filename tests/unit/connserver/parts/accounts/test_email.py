@@ -365,6 +365,7 @@ def test_a_revoked_code_is_replaced_after_the_clock_is_set_back(game: Game) -> N
 
 
 @pytest.mark.filterwarnings("ignore:Removing .* without a handler")
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_a_mailer_can_be_removed_only_until_an_address_is_stored(game: Game) -> None:
     unused = TestWorld([new_game(mailer=FakeMailer())])
     register(unused, "bob")

@@ -166,6 +166,7 @@ def test_an_operator_restores_a_refunded_unlock(game: Game) -> None:
     assert game.redeem(receipt) == "already_redeemed" and game.ann.call("game.act", verb="owns")["result"]
 
 
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_what_a_verify_function_delivered_is_not_delivered_again(game: Game) -> None:
     unset = dict.fromkeys(("catalog", "stores", "on_refund", "on_unlock", "buyer", "tester_role"))
     sale = {"goods": {"gems": 100}, "quantity": 1}

@@ -158,6 +158,7 @@ def test_a_rematch_that_cannot_start_puts_nobody_into_the_queue() -> None:
 
 
 @pytest.mark.parametrize("options", [{"rematches": 0}, {"teams": 3}, {"team_size": 2}, {"queues": ["eu"]}])
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_a_reload_ends_an_offer_that_no_longer_fits(options: dict[str, Any]) -> None:
     game = played()
     accept(game.players[0])

@@ -627,6 +627,7 @@ def test_a_created_object_must_be_as_good() -> None:
     assert game.states() == ["failed"] and not game.world.all("ship")
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_migration_does_not_hide_what_a_payment_delivers() -> None:
     def shop(schema: int, amount: int) -> list[Plugin]:
         plugin = Plugin("game", f"{schema}.{amount}")

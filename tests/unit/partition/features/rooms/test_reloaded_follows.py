@@ -71,6 +71,7 @@ def seen_at(world: TestWorld, ann: Client, to: float) -> Any:
         ("snails", "u", {"pawns.*.x": "u", "pawns": "snails"}),
     ],
 )
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_following_survives_a_rename(
     name: str, x: str, renamed: dict[str, str], is_interrupted: bool
 ) -> None:
@@ -85,6 +86,7 @@ def test_following_survives_a_rename(
     assert seen_at(world, ann, 400)[name] == {"ann": {x: 400, "y": 0}}
 
 
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_following_survives_the_rollback_of_a_rename() -> None:
     (world, ann), newer = started(), race("snails", schema=2, pawns="snails")
     world.use([newer])
@@ -93,6 +95,7 @@ def test_following_survives_the_rollback_of_a_rename() -> None:
     assert seen_at(world, ann, 200) == {"pawns": {"ann": {"x": 200, "y": 0}}, "rocks": {}}
 
 
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_following_a_removed_field_ends_and_reveals_nothing() -> None:
     world, ann = started()
     world.use([race("snails")], allow_harm=True)

@@ -280,6 +280,7 @@ def second_game(schema: int) -> Plugin:
     return game
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused", "ignore:Released clients may misread")
 def test_clients_get_what_another_version_of_the_plugin_shares() -> None:
     world = TestWorld([second_game(1)])
     client, states = world.login("ann"), dict[str, Any]()

@@ -86,6 +86,7 @@ def test_a_sweep_visits_each_object_once_across_a_split(monkeypatch: pytest.Monk
 
 
 @pytest.mark.filterwarnings("ignore:.* is no longer the kind of users")
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_a_sweep_waits_for_its_plugin() -> None:
     world = TestWorld([plugin])
     ann = world.login("ann")

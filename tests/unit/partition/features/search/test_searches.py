@@ -267,6 +267,7 @@ def in_cents(fields):
     return {**fields, "price": fields["price"] * 100}
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_objects_are_found_by_their_migrated_values(world, ann):
     cursor = ann.call("lots.find", limit=1)["next"]
     world.use([game(in_cents)])

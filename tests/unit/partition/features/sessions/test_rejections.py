@@ -60,6 +60,7 @@ def skip(world: TestWorld, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("name", REQUESTS)
+@pytest.mark.filterwarnings("ignore:Released clients may fail")
 def test_a_broken_method_is_reported_until_the_rollback(name: str) -> None:
     world = reloaded(game(str), game(int))
     assert play(world, name=name) == [name]
@@ -67,6 +68,7 @@ def test_a_broken_method_is_reported_until_the_rollback(name: str) -> None:
     assert play(world, name=name) == []
 
 
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_a_removed_method_is_reported_for_as_long_as_it_is_called() -> None:
     world = reloaded(game(str), game(str, "game.tell"))
     assert play(world) == ["game.say"]
@@ -77,6 +79,7 @@ def test_a_removed_method_is_reported_for_as_long_as_it_is_called() -> None:
         assert play(world, 0) == []
 
 
+@pytest.mark.filterwarnings("ignore:Released clients may fail")
 def test_one_player_with_many_sessions_is_not_reported() -> None:
     world = reloaded(game(str), game(int))
     assert not any(play(world, 1) for _ in range(2 * MIN_PLAYERS))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from connserver import Object, Plugin
 from connserver.plugin import shared
 from connserver.protocol.shared_changes import apply
@@ -79,6 +81,7 @@ def test_a_crash_after_any_commit_leaves_all_clients_current() -> None:
             }, step
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_changing_plugins_without_shared_fields_sends_nothing() -> None:
     def version(schema: int) -> Plugin:
         plugin = Plugin("game", version=str(schema))

@@ -164,6 +164,7 @@ def test_a_write_back_needs_no_plugin(reloads):
     check(world)
 
 
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_an_edit_that_the_new_version_cannot_read_is_kept():
     world, ann, bob = begin()
     with world.hold(ann.group):
@@ -227,6 +228,7 @@ def test_a_transaction_whose_plugin_is_detached_returns_its_loans():
     check(world)
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_handler_never_sees_its_own_reserved_object_unconverted():
     world, ann, bob = begin()
     with world.hold(ann.group):
@@ -256,6 +258,7 @@ def test_edits_that_no_longer_fit_are_an_incident():
     assert state(world, bob) == (10, 8, 0) and not store.lent
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_an_object_that_its_migration_makes_too_large_is_refused():
     world, ann, bob = begin()
     world.use([game(schema=2, prize="x" * OBJECT_BYTES)], allow_harm=True)

@@ -374,6 +374,7 @@ def small_game(schema, maps=("land", "cave")):
     return plugin
 
 
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
 def test_entities_migrate_and_avatars_leave_a_removed_map():
     world = TestWorld([small_game(1)], 4)
     ann = enter(world, "ann")

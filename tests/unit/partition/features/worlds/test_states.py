@@ -198,6 +198,7 @@ def test_changes_do_not_pile_up_for_a_group_that_is_down():
     assert lives_in(world._cluster.groups[1 - owner]) == 14
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_group_keeps_its_copy_until_it_can_read_a_newer_schema():
     game, world, views = play()
     newer = siege(schema=2).plugin

@@ -77,6 +77,7 @@ def coins(client: Client, put: int) -> int:
     return int(str(reply["gold"])) * 10 + int(str(reply["silver"]))
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused", "ignore:Released clients can no longer")
 def test_objects_migrate_to_a_new_version_and_back(world: TestWorld) -> None:
     ann = world.login("ann")
     bob = world.login("bob", apart_from=ann)
@@ -93,6 +94,7 @@ def test_objects_migrate_to_a_new_version_and_back(world: TestWorld) -> None:
     world.check()
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused", "ignore:Released clients can no longer")
 def test_a_migration_survives_a_crash_at_any_commit(world: TestWorld) -> None:
     ann = world.login("ann")
     coins(ann, 12)
@@ -109,6 +111,7 @@ def test_a_migration_survives_a_crash_at_any_commit(world: TestWorld) -> None:
     world.check()
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_version_without_migrations_is_refused_and_the_old_one_stays(world: TestWorld) -> None:
     ann = world.login("ann")
     coins(ann, 12)
@@ -210,6 +213,7 @@ def test_an_invalid_rename_is_refused_with_its_line(arguments: dict[str, Any], w
         Plugin("p", version="1").migrate("player", to=2, **arguments)
 
 
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_a_migration_that_raises_is_named_with_its_object(world: TestWorld) -> None:
     ann = world.login("ann")
     world.use([second()])

@@ -38,6 +38,7 @@ ALL = [*STORED, "pawns"]
 
 @pytest.mark.slow(after=2)
 @pytest.mark.parametrize(("seed", "steps"), [(0, 32), (1, 32), *((seed, 80) for seed in range(12))])
+@pytest.mark.filterwarnings("ignore:A rollback will be refused")
 def test_changes_match_a_model_through_rollbacks_loans_restarts_and_migrations(seed, steps):
     r, schema = Random(seed), 1
     world = TestWorld([typed_game()], 1 + seed % 2)

@@ -11,7 +11,9 @@ from connserver.parts import Product, Purchases
 from connserver.providers.google import GooglePlay
 from connserver.testing import FakeStore, TestWorld
 
-pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")  # about the kinds of dropped shops
+pytestmark = pytest.mark.filterwarnings(
+    "ignore:Removing .* without a handler", "ignore:Released clients can no longer"
+)
 
 
 def ignore(*arguments: Any) -> None: ...
