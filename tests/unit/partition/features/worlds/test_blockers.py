@@ -118,6 +118,7 @@ def test_reloads_add_and_remove_blocks():
 @pytest.mark.slow(after=1)
 @pytest.mark.filterwarnings("ignore:kind .* is no longer declared")
 @pytest.mark.filterwarnings("ignore:Removing the map main")
+@pytest.mark.filterwarnings("ignore:Released clients can no longer")
 def test_reverting_a_reload_restores_only_the_blockers_that_still_exist(missing, is_deleted):
     yard = Yard()
     tower = spawn_across_border(yard, yard.Tower)
