@@ -349,7 +349,7 @@ class Client(Shares[S]):
 
     def _check_input(self, room: str, method: str, fields: Message) -> Message:
         """Validate an input, and return its fields as they are sent."""
-        fields = _with_lists(fields)
+        fields = cast("Message", _with_lists(fields))
         size = self._validate({**fields, "msg": method, "room": room})  # the call form is the longer one
         if size > MAX_INPUT_BYTES:
             reason = f"input {method} has {size} bytes; the limit is {MAX_INPUT_BYTES}: send it with `call`"

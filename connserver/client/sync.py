@@ -119,9 +119,11 @@ class SyncClient(SyncShares):
         and is empty until that has succeeded.
         """
         self._bridge.ensure_session()
-        return self._bridge.read(
-            ("game", name), lambda: deepcopy(self._bridge.client.game_state(name).shared)
-        )
+
+        def read() -> dict[str, Any]:
+            return deepcopy(self._bridge.client.game_state(name).shared)
+
+        return self._bridge.read(("game", name), read)
 
     def events(self) -> list[ClientEvent]:
         """Return the events addressed to this user since the previous call; see `Client.events`.

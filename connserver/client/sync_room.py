@@ -94,7 +94,7 @@ class SyncShares:
         return False
 
     def _take_snapshot(self) -> Message:
-        self._snapshot = _copy_changed(self._source().shared, self._snapshot)
+        self._snapshot = cast("Message", _copy_changed(self._source().shared, self._snapshot))
         return self._snapshot
 
 

@@ -8,7 +8,7 @@ import select
 import socket
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from connserver.system.platform import LINUX, WINDOWS
 
@@ -191,12 +191,9 @@ class Poller:
 
     def wait(self, timeout_s: float) -> list[tuple[int, int]]:
         """The descriptors that are ready within this time, with their events."""
-        ready: list[tuple[int, int]]
         if self._epoll is None:
-            ready = self._poller.poll(max(timeout_s, 0) * 1000)
-            return ready
+            return cast("list[tuple[int, int]]", self._poller.poll(max(timeout_s, 0) * 1000))
         if 0 < timeout_s < self.PRECISE_S:
             select.select([self._epoll], [], [], timeout_s)
             timeout_s = 0
-        ready = self._epoll.poll(max(timeout_s, 0))
-        return ready
+        return cast("list[tuple[int, int]]", self._epoll.poll(max(timeout_s, 0)))

@@ -74,6 +74,7 @@ def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
         "disks",
         "database",
         "backups",
+        "occupancy",
     }
     assert set(status["storage"]) == {"state", "lag_ops", "node"}
     for part, keys in STATUS_KEYS.items():

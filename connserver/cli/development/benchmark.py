@@ -238,7 +238,7 @@ def _run(
             with click.progressbar(
                 length=reports(seconds),
                 label=f"{job.title}:",
-                item_show_func=lambda text: text or "",
+                item_show_func=_progress_text,
                 update_min_steps=0,
                 file=sys.stderr,
             ) as bar:
@@ -340,3 +340,7 @@ def _login_fields(
         return [login or {}]
     tokens = guest_tokens(config.auth, [f"{PREFIX}{run}-{number}" for number in range(clients)])
     return [{"token": token} for token in tokens if token is not None] or [{}]
+
+
+def _progress_text(text: str | None) -> str:
+    return text or ""

@@ -457,10 +457,9 @@ class Fulfillment(part.Part):
     def _reply_without_goods(self, record: PurchaseRecord) -> Result:
         if record.is_moved:  # another player has restored it meanwhile
             return Result.of(None, _state_error(record))
-        purchase = describe(record, record.quantity) | {
-            "goods": {},
-            "is_restored": record.is_restored or record.moves > 0,
-        }
+        purchase = describe(record, record.quantity)
+        purchase["goods"] = {}
+        purchase["is_restored"] = record.is_restored or record.moves > 0
         return Result({"purchase": purchase})
 
     def _announce_unlock(self, ctx: Context, record: PurchaseRecord) -> None:
