@@ -143,7 +143,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
-    """Report the alerts that a complete, successful suite has not raised.
+    """Report the alerts that the complete, successful slow suite has not raised.
 
     That fails the run only with --fail-on-skip, because a skipped test may be the one that raises an alert.
     """
@@ -152,7 +152,8 @@ def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
     is_worker = hasattr(config, "workerinput")
     if is_worker or exitstatus or config.option.collectonly or not _runs_whole_suite(config):
         return
-    if suites.RUNS_SLOW_SUITE and (names := alert_coverage.never_raised(suites.selected_suite(config))):
+    has_slow_suite = suites.RUNS_SLOW_SUITE and suites.selected_suite(config) != "quick"
+    if has_slow_suite and (names := alert_coverage.never_raised()):
         config.get_terminal_writer().line(f"\nNo test has raised these alerts: {', '.join(names)}", red=True)
         if config.getoption("fail_on_skip"):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED

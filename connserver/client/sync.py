@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, cast
 from weakref import WeakValueDictionary
 
 from connserver.client.bridge import Bridge
@@ -119,11 +119,10 @@ class SyncClient(SyncShares):
         and is empty until that has succeeded.
         """
         self._bridge.ensure_session()
-
-        def read() -> dict[str, Any]:
-            return deepcopy(self._bridge.client.game_state(name).shared)
-
-        return self._bridge.read(("game", name), read)
+        shared = self._bridge.read(
+            ("game", name), lambda: deepcopy(self._bridge.client.game_state(name).shared)
+        )
+        return cast("dict[str, Any]", shared)
 
     def events(self) -> list[ClientEvent]:
         """Return the events addressed to this user since the previous call; see `Client.events`.

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-SHARE = 0.15
+SHARE = 0.12
 ALWAYS = ("tests/smoke/",)
 PREFERRED = (
     "tests/unit/gateway/test_tokens.py",

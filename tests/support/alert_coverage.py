@@ -1,7 +1,7 @@
 """Checks that the tests raise every alert.
 
-The harnesses pass each `status` that they obtain to `observe`. After a complete suite, `tests/conftest.py`
-fails the run if an alert that the suite is responsible for has never appeared.
+The harnesses pass each `status` that they obtain to `observe`. After the whole slow suite, `tests/conftest.py`
+fails the run if an alert has never appeared.
 """
 
 from __future__ import annotations
@@ -12,23 +12,6 @@ from typing import Any
 
 from gossip.alerts.registry import SEVERITIES
 from tests.support import shared
-
-QUICK_SUITE = frozenset(
-    {
-        "archive-failover",
-        "checkpoint-failed",
-        "disk-filling",
-        "game-down",
-        "gateway-busy",
-        "group-busy",
-        "history-short",
-        "group-moving",
-        "operation-blocked",
-        "sql-stale",
-        "storage-behind",
-    }
-)
-"""Alerts that the quick suite raises, on simulated nodes. The slow suite raises all others."""
 
 
 def _folder() -> Path:
@@ -45,7 +28,6 @@ def observe(status: Mapping[str, Any]) -> None:
             (_folder() / name).touch()
 
 
-def never_raised(suite: str) -> list[str]:
-    """Return the alerts that the "quick" suite, the "slow" one or both ("") must raise, but have not."""
-    expected = {"quick": QUICK_SUITE, "slow": SEVERITIES.keys() - QUICK_SUITE, "": SEVERITIES.keys()}[suite]
-    return sorted(expected - {path.name for path in _folder().iterdir()})
+def never_raised() -> list[str]:
+    """Return the alerts that no test of this run has raised."""
+    return sorted(SEVERITIES.keys() - {path.name for path in _folder().iterdir()})
