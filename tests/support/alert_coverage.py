@@ -1,7 +1,7 @@
 """Checks that the tests raise every alert.
 
-The harnesses pass each `status` that they obtain to `observe`. After the whole slow suite, `tests/conftest.py`
-fails the run if an alert has never appeared.
+The harnesses pass each `status` that they obtain to `observe`. After the whole slow suite,
+`tests/conftest.py` fails the run if an alert has never appeared.
 """
 
 from __future__ import annotations
