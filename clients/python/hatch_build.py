@@ -12,6 +12,8 @@ MODULES = (
     "protocol.json", "py.typed",
 )  # fmt: skip
 """The part of the `connserver` package that the client imports, besides most of `util`."""
+SUFFIXES = (".py", ".js", ".ts", ".html", ".json", ".typed")
+"""A clone can hold other files, such as secrets."""
 SERVER_UTILITIES = ("accounts.py", "extras.py", "files.py")
 """These import `connserver.system`."""
 
@@ -23,7 +25,9 @@ class ClientModules(BuildHookInterface[Any]):
         """Add the modules and the licence to the files that are packed."""
         here = Path(self.root)
         source = here if (here / "connserver").is_dir() else here.parents[1]
-        files = {source / "connserver" / name: f"connserver/{name}" for name in MODULES}
+        listed = [source / "connserver" / name for name in MODULES]
+        paths = [path for each in listed for path in (each, *each.rglob("*")) if path.suffix in SUFFIXES]
+        files = {path: path.relative_to(source).as_posix() for path in paths}
         for path in (source / "connserver/util").glob("*.py"):
             if path.name not in SERVER_UTILITIES:
                 files[path] = f"connserver/util/{path.name}"

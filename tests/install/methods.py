@@ -17,7 +17,14 @@ from tests.support.shared import once
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = Path(sys.executable).parent
 UV, PIPX = TOOLS / "uv", TOOLS / "pipx"
-PRIVATE_FILES = ("my-game/plugin/main.py", "cluster.secret", "deploy/docker/secrets/dsn", "plugins/a.secret")
+PRIVATE_FILES = (
+    "my-game/plugin/main.py",
+    "cluster.secret",
+    "deploy/docker/secrets/dsn",
+    "deploy/docker/.env",
+    "deploy/key.pem",
+    "plugins/a.secret",
+)
 """What a user may keep in a clone, and no package may contain."""
 
 
