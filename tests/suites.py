@@ -25,7 +25,7 @@ QUICK = ("unit", "scenarios", "plugins", "simulation", "smoke")
 
 LEFT_TO_CI = ROOT / "left_to_ci.txt"
 LEFT_OUT = """\
-This was the quick suite. It left out the costlier unit tests, and all real clusters but one.
+The quick suite left out the costlier unit tests, most simulations, and all real clusters but one.
   ./cs test -m ci     runs those that CI runs, in about six minutes
   ./cs test --slow    runs all of them, in about an hour; some need root, Chromium or g++"""
 
@@ -88,7 +88,7 @@ def is_in_quick_directory(path: Path) -> bool:
 
 @cache
 def left_to_ci() -> dict[str, int]:
-    """Return the listed files and functions, each with the number of its first cases that stay quick."""
+    """Return the listed functions, each with the number of its first cases that stay quick."""
     lines = LEFT_TO_CI.read_text(encoding="utf-8").splitlines() if LEFT_TO_CI.exists() else []
     entries = (line.partition(" ") for line in lines if not line.startswith("#"))
     return {name: int(kept or 0) for name, _, kept in entries}
@@ -101,7 +101,7 @@ def costly_tests(portable: list[pytest.Item]) -> set[pytest.Item]:
     for item in portable:
         function = item.nodeid.partition("[")[0]
         cases[function] += 1
-        if cases[function] > listed.get(function, listed.get(function.partition("::")[0], inf)):
+        if cases[function] > listed.get(function, inf):
             costly.add(item)
     return costly
 
@@ -120,12 +120,10 @@ def portable_tests(items: list[pytest.Item]) -> list[pytest.Item]:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keep the quick suite from even importing the other directories, and the files that it leaves to CI."""
-    if selected_suite(config) != "quick":
-        return None
-    if collection_path.parent == ROOT:
+    """Keep the quick suite from even importing the other directories."""
+    if collection_path.parent == ROOT and selected_suite(config) == "quick":
         return None if is_in_quick_directory(collection_path) else True
-    return True if collection_path.relative_to(ROOT.parent).as_posix() in left_to_ci() else None
+    return None
 
 
 def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
@@ -157,8 +155,9 @@ def pytest_unconfigure(config: pytest.Config) -> None:
         config.get_terminal_writer().line(f"\n{LEFT_OUT}")
 
 
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    session.config.stash[HAS_RUN] = not session.config.option.collectonly
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    is_complete = exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
+    session.config.stash[HAS_RUN] = is_complete and not session.config.option.collectonly
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

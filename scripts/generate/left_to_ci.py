@@ -69,11 +69,7 @@ class Costs:
         while self.total_s(limit_s) > budget_s:
             limit_s *= 0.95
         for file, functions in sorted(self.files.items()):
-            kept = self.kept(file, limit_s)
-            if not any(kept.values()):
-                yield file
-                continue
-            for function, cases in sorted(kept.items()):
+            for function, cases in sorted(self.kept(file, limit_s).items()):
                 if len(cases) < len(functions[function]):
                     yield f"{function} {len(cases)}" if cases else function
 

@@ -17,7 +17,7 @@ FILES = {
         "@pytest.mark.slow(after=1)\n@pytest.mark.parametrize('seed', [1, 2])\ndef test_seed(seed): pass"
     ),
     "unit/test_e.py": "@pytest.mark.parametrize('case', [1, 2])\ndef test_costly(case): pass",
-    "unit/test_f.py": "def test_in_costly_file(): pass",
+    "unit/test_f.py": "def test_whole(): pass",
     "integration/test_b.py": "def test_by_directory(): pass",
     "skips/test_c.py": (
         "@pytest.mark.skipif(True, reason='no browser')\ndef test_skipped(): pass\n"
@@ -25,7 +25,7 @@ FILES = {
     ),
 }
 QUICK = {"quick", "seed[1]", "costly[1]"}
-COSTLY = {"costly[2]", "in_costly_file"}
+COSTLY = {"costly[2]", "whole"}
 SLOW = {"marked", "by_directory", "seed[2]", *COSTLY}
 
 
@@ -36,7 +36,7 @@ def run(folder: Path, files: dict[str, str], platform: str, arguments: str) -> s
     plugin = Path(suites.__file__).read_text().replace("sys.platform", repr(platform))
     (folder / "tests" / "conftest.py").write_text(plugin)
     (folder / "tests/left_to_ci.txt").write_text(
-        "tests/unit/test_e.py::test_costly 1\ntests/unit/test_f.py\n"
+        "tests/unit/test_e.py::test_costly 1\ntests/unit/test_f.py::test_whole\n"
     )
     (folder / "pytest.ini").write_text("[pytest]\ntestpaths = tests\n")
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-rpfEs", *arguments.split()]
