@@ -31,7 +31,7 @@ def prepare(release: str, folder: Path) -> None:
     """Write the public part of a release's tests into a folder, without the release's product."""
     unpack(release, folder)
     tests = PublicTests(folder, ACCELERATORS)
-    for path in sorted(path for name in FOLDERS for path in (folder / name).rglob("*.py")):
+    for path in sorted(path for name in FOLDERS for path in (folder / name).rglob("test_*.py")):
         tests.reduce(".".join(path.relative_to(folder).with_suffix("").parts))
     for module in ACCELERATORS:
         name = f"{module.replace('.', '/')}.py"
