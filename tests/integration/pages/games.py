@@ -333,10 +333,10 @@ class World(Game):
             wait_for("a step", lambda: abs(self.offset(witness) - before) > 2 * self.TOLERANCE_PIXELS)
         self.check()
 
-    def offset(self, screen: Screen) -> complex:
-        """Where a screen draws Bob, relative to Ann."""
+    def offset(self, screen: Screen) -> float:
+        """How far to the right of Ann a screen draws Bob. Close labels are stacked, in any order."""
         labels = screen.labels()
-        return complex(*labels[self.name_of(self.bob)]) - complex(*labels[self.name_of(self.ann)])
+        return labels[self.name_of(self.bob)][0] - labels[self.name_of(self.ann)][0]
 
     def check(self) -> None:
         super().check()
