@@ -46,6 +46,10 @@ def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:
     (entry,) = game.cluster.ask("ledger", "list", "--search", "order-bob")["entries"]
     assert entry["user"] == "bob"
 
+    preview = "restore", "--before", "update", "--dry-run"
+    wait_for(
+        "the payments in the archive, which plans read", lambda: "payment:/pay (6)" in game.run(*preview)
+    )
     restore = "restore", "--before", "update", "--yes", "--leave-out"
     assert "one of: all, payment:/pay" in game.run(*restore, "payments", status=1)
     plan = game.run(*restore, entry["id"])
