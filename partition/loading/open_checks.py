@@ -6,6 +6,7 @@ None allows too, so such a check does not do what it seems to. Released editions
 from __future__ import annotations
 
 import ast
+import dis
 import inspect
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeVar
@@ -31,10 +32,14 @@ def warn_of_open_checks(plugin: Plugin) -> None:
     """Warn of each such check, with the line to add."""
     for check in _checks(plugin):
         function = inspect.unwrap(check)
-        constants = getattr(getattr(function, "__code__", None), "co_consts", ())
-        may_return_true = any(each is True for each in constants)  # saves most checks the parsing
-        if may_return_true and not is_predicate(check) and (syntax := function_syntax(function)):
+        if _may_return_true(function) and not is_predicate(check) and (syntax := function_syntax(function)):
             _warn_if_open(*syntax)
+
+
+def _may_return_true(function: Callable[..., Any]) -> bool:
+    """This saves most checks the parsing. From Python 3.15 on, `co_consts` would not have True."""
+    code = getattr(function, "__code__", None)
+    return code is not None and any(each.argval is True for each in dis.get_instructions(code))
 
 
 def _checks(plugin: Plugin) -> Iterator[Callable[..., Any]]:
