@@ -339,8 +339,9 @@ class Reloader:
                 listed_before=record.read_text(encoding="utf-8").split() if record.exists() else None,
                 on_detached=self._report_detached,
             )
-        for name in synced.unlisted if not self._reporter.is_synced else ():
-            self._reporter.reload(f"{name}: attached, but saving reloads it only if cluster.toml lists it")
+        if not self._reporter.is_synced:
+            for name in synced.unlisted:
+                self._reporter.reload(f"{name}: attached, but reloaded on save only if cluster.toml lists it")
         with suppress(OSError):  # a full disk has its own alert
             replace_file(record, "\n".join(synced.listed), sync=False)
         return replace(synced, parked=parked)
