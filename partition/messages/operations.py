@@ -490,7 +490,7 @@ class Hear(Operation, tag="bot.hear"):
 
 
 class CallMode(Enum):
-    """Who has made a call, and so which of its errors operators hear of if nothing awaits it.
+    """The origin of a call, which decides which errors are reported if nothing awaits it.
 
     A value has the stored flags `is_quiet`, `missing_ok` and `is_hook`.
     """
