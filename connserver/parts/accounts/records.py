@@ -8,6 +8,7 @@ from typing import Final, TypedDict
 
 from connserver import Context, Login, Object, Plugin, Ref, Refused
 from connserver.auth.player_keys import is_player_name, player_of
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.kinds import (
     AccountName,
@@ -44,7 +45,7 @@ class Records(Part):
     marks_new_guests = False
 
     def __init__(self, plugin: Plugin, name: str) -> None:
-        self.on_new_password: PasswordListener = lambda ctx, record, device, keep: []
+        self.on_new_password: PasswordListener = self._record_new_password
         self.unlink_listeners: list[Callable[[Context, str, str], None]] = []  # get a player and an identity
         self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
@@ -249,6 +250,18 @@ class Records(Part):
         record.generation = generation
         record.password_was_reset = password_was_reset
         self.drop_if_empty(ctx, record)
+
+    def _record_new_password(self, ctx: Context, record: AccountRecord, device: str, keep: bool) -> list[str]:
+        """Without a mailer, there is no address to review. A restore can return to game data that has one."""
+        if ctx.level >= FeatureLevel.DEPARTURES:
+            key = f"{self.name} new password"
+            ctx.record("access", key, self._restore_new_password, device=device_hash(device), keep=keep)
+        return []
+
+    @part.internal("restore-new-password")
+    def _restore_new_password(self, ctx: Context, me: Object, device: str, keep: bool) -> None:
+        if (record := self.find(ctx, me.named)) is not None:
+            self.on_new_password(ctx, record, device, keep)
 
     @part.internal("restore-identity", create=True)
     def _restore_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float) -> None:

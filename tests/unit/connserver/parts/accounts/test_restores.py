@@ -8,10 +8,11 @@ from connserver.cluster.admin_api.objects import CallMethod
 from connserver.parts.accounts.kinds import identity_id
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.names import RESET_PASSWORD
+from connserver.testing import FakeMailer
 from partition.serving.commands.operator_requests import operate
 from partition.testing import TestWorld
 from tests.support.accounts import PASSWORD, ask, can_open, enter, open_as, register
-from tests.unit.connserver.parts.accounts.game import ISSUER, connect
+from tests.unit.connserver.parts.accounts.game import ISSUER, connect, new_game
 from tests.unit.connserver.parts.accounts.mail_game import ANN, NEW, OTHER, Game
 
 FIELDS = {
@@ -131,3 +132,20 @@ def test_undoing_such_a_restore_remembers_which_device_has_used_an_identity() ->
     world.restore(before_restore)
     assert ask(world, open_as(world, "annika"), "change", old=NEW, new=PASSWORD)["unlinked"] == []
     assert world.all("account-identity")
+
+
+def test_a_password_change_in_code_without_a_mailer_removes_a_thiefs_address_for_good() -> None:
+    mail = FakeMailer()
+    world = TestWorld([new_game()], fakes=[mail])
+    register(world, "annika")
+    without_mailer = world.backup()
+    world.use([new_game(mailer=FakeMailer())])
+    thief = open_as(world, "thief", enter(world, "thief", "annika"))
+    ask(world, thief, "set_email", email=OTHER, password=PASSWORD)
+    ask(world, thief, "confirm_email", token=mail.code(OTHER))
+    assert [each["email"] for each in world.all("account-contact").values()] == [OTHER]
+    before_restore = world.backup()
+    world.restore(without_mailer)
+    assert ask(world, open_as(world, "annika"), "change", old=PASSWORD, new=NEW)["status"] == 0
+    world.restore(before_restore)
+    assert [each["email"] for each in world.all("account-contact").values()] == [""]
