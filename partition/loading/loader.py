@@ -31,6 +31,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.log_attribution import log_as
 from partition.loading.assembly import assemble
 from partition.loading.undeployed_files import warn_about_undeployed_files, warn_about_unimported_files
+from partition.objects.tracking import converters
 
 __all__ = ["Manifest", "import_plugin", "load_manifest", "load_plugin", "load_plugins", "read_manifest"]
 
@@ -111,6 +112,7 @@ def import_entry(
 ) -> Iterator[tuple[PluginPackage, ModuleType]]:
     """Import the entry of a plugin into a new package, which is discarded if the block raises."""
     hooks.install()
+    converters.install()
     importlib.invalidate_caches()
     clear_typing_caches()  # or libraries would resolve quoted names to the classes of another version
     try:

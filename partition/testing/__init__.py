@@ -5,6 +5,7 @@ partition groups. Only the processes and sockets are left out. Time moves only w
 """
 
 from connserver.plugin.http_answers import HttpAnswer
+from partition.objects.tracking import converters
 from partition.testing import own_imports
 from partition.testing.client import Client
 from partition.testing.steps import Step
@@ -14,3 +15,4 @@ from partition.testing.world_view import WorldView
 __all__ = ["Client", "HttpAnswer", "Step", "TestWorld", "WorldView"]
 
 own_imports.install()
+converters.install()

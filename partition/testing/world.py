@@ -10,6 +10,8 @@ import json
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from copy import deepcopy
+from functools import cached_property
 from hashlib import sha256
 from itertools import count
 from typing import Any
@@ -531,12 +533,18 @@ class TestWorld:
         live = self._cluster.store(oid).live(oid)
         if live is None:
             raise KeyError(f"there is no object {oid:016x}")
-        fields = {name: translate(getattr(live, name), self._stable_class) for name in live.__dict__}
+        fields = {name: self._snapshot(live, name) for name in live.__dict__}
         if not isinstance(live, Entity):
             return fields
         x, y = point = read_route(live.route).position(self.now)
         floor = {} if elevation_of(point) is None else {"elevation": elevation_of(point)}
         return {**floor, **fields, "x": x, "y": y, "map": live.map, "instance": live.instance}
+
+    def _snapshot(self, live: Object, name: str) -> Any:
+        """Return a copy of a field, which later handlers do not change."""
+        value = translate(getattr(live, name), self._stable_class)
+        is_cache = isinstance(getattr(type(live), name, None), cached_property)  # it can hold anything
+        return value if is_cache else deepcopy(value)
 
     def _stable_class(self, cls: type) -> type | None:
         """Return the test's import of a plugin's class, or else one that stays the same across crashes."""

@@ -5,7 +5,7 @@ Their copies, including pickled ones, are plain: no method of `dict` creates a W
 
 Invariant: an entry is recorded before it is changed or returned, because the time limit can interrupt a
 callback anywhere. C functions that read a map without calling its methods, such as `orjson.dumps`, are not
-detected, but they neither change nor keep entries.
+detected. That is harmless unless they keep entries; see `converters`.
 """
 
 from __future__ import annotations
