@@ -39,6 +39,8 @@ from partition.objects.transaction import Transaction
 
 _BOUND_IDS: Final = {"<": -inf, "<=": inf, ">": inf, ">=": -inf}
 """For each operator, the id that puts its bound before or after all objects with an equal value."""
+_LACKS: Final = "lacks"
+"""What `!=` means for a collection and a single value."""
 
 SORTED_OBJECTS = 1_000
 """A range with at most this many objects is sorted for each query."""
@@ -113,6 +115,9 @@ class Query:
 
     def _add_filter(self, name: str, condition: str, operator: str, given: Any) -> None:
         path = self._resolve(name)
+        if operator == DIFFERS and path.item_type is not None and _is_item(given):
+            self._filters.append((name, _LACKS, operands_of(path, condition, HAS, given)))
+            return
         operands = [_numeric(path, each) for each in operands_of(path, condition, operator, given)]
         for operand in operands:
             check_operand(condition, operator, operand)  # a Decimal is no string, unlike its plain form
@@ -219,10 +224,17 @@ def _passes(value: Any, operator: str, operands: list[Any]) -> bool:
         return value not in operands
     if operator == HAS:
         return all(operand in items_in(value) for operand in operands)
+    if operator == _LACKS:
+        return not _passes(value, HAS, operands)
     # The remaining operator tests for prefixes.
     items = [value] if isinstance(value, str) else items_in(value)
     texts = [caseless(item) for item in items if isinstance(item, str)]
     return all(any(text.startswith(prefix) for text in texts) for prefix in map(caseless, operands))
+
+
+def _is_item(given: Any) -> bool:
+    """Whether an operand can only be an item of a collection, and not its whole value."""
+    return given is not None and not isinstance(given, list | tuple | Set | Mapping)
 
 
 def _is_decimal(path: FieldPath) -> bool:

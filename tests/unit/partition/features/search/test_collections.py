@@ -252,3 +252,23 @@ def test_a_group_with_another_index_fails_the_search(search, where):
     ann = world.login("ann")
     world._cluster.groups[1 - ann.group].use(assemble([game(search)]))
     assert ann.call("clans.search", where=where)["code"] == "search_unavailable"
+
+
+@pytest.mark.parametrize(
+    ("where", "levels"),
+    [
+        ({"tags !=": "pvp"}, [2, 3]),
+        ({"tags !=": []}, [1, 2]),
+        ({"wins !=": 7}, [1, 3]),
+        ({"wins !=": None}, [2]),
+        ({"title.words !=": "OWLS"}, [2, 3]),
+    ],
+)
+def test_a_query_tells_a_missing_item_from_another_collection(where, levels):
+    world = TestWorld([game()])
+    ann = world.login("ann")
+    world.create("clan", near=ann, level=1, tags=["eu", "pvp"], title="Night Owls")
+    world.create("clan", near=ann, level=2, tags=["eu"], wins=[7])
+    world.create("clan", near=ann, level=3, tags=[])
+    found = ann.call("clans.query", where=where, order_by="level")["result"]
+    assert [world.fields(each)["level"] for each in found] == levels
