@@ -135,6 +135,11 @@ def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
             "To return all groups to one moment of the backups instead, run `cs-cluster restore --at TIME` "
             "with a time just before the failure."
         )
+    if any(not source.keeps_era for source in plan.sources):
+        lines.append(
+            "If changes are lost, so are their payments, bans and erasures: afterwards, have your providers "
+            "resend their last webhooks, and repeat the others."
+        )
     if plan.replaced_groups:
         lines.append(describe_deletion(config, plan.replaced_groups))
     return lines

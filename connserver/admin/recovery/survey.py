@@ -30,7 +30,7 @@ from connserver.cluster.admin_api.recovery import (
 )
 from connserver.cluster.admin_api.status import GetStatus, GroupStatus, ProcessStatus
 from connserver.cluster.states import STARTING_UP
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 
 ARCHIVE_TIMEOUT_S: Final = 8.0
 DATABASE_START_TIMEOUT_S: Final = 60.0
@@ -60,6 +60,8 @@ class Survey:
         self._admin = admin
         self._warn = cache(warn)  # a group can be inspected twice, but each warning appears once
         self._has_outwaited_caches = False
+        self._timed_out: dict[int, str] = {}
+        """By group, a question about it that was not answered in time."""
 
     def refuse_isolated_node(self) -> None:
         """Raise ClusterError if this node is cut off from the others, which may be serving all groups."""
@@ -144,6 +146,11 @@ class Survey:
             replicas = route_of(self._admin, group.id).replicas
             copies = self._find_copies(group, replicas, live_nodes(status))
             source = choose_rewind_source(group.id, *copies, from_archive=from_archive)
+            if source is None and group.id in self._timed_out:
+                raise ClusterError(
+                    f"nothing was changed: {self._timed_out[group.id]}, so it is unknown whether all groups "
+                    "can return to one moment. Repeat the command, or pass --newest to do without that"
+                )
             if source is None:
                 return []
             sources.append(source)
@@ -171,6 +178,8 @@ class Survey:
                 log = self._admin.call(InspectReplica(group=group.id, node=node))
             except ClusterError as error:
                 self._warn(f"{node} is ignored: {error}")
+                if isinstance(error, OutcomeUnknown | Retryable):
+                    self._timed_out[group.id] = f"{node} has not described group {group.id}"
                 continue
             states.append(
                 LogState(
@@ -194,6 +203,7 @@ class Survey:
     def _archive_state(self, group: int, node: str, log: ReplicaLog) -> Archive:
         reply = log.archive if isinstance(log.archive, GroupArchive) else self._read_archive(group, node)
         if isinstance(reply, Pending):
+            self._timed_out[group] = f"PostgreSQL has not described group {group}"
             return Archive(error=f"{node} could not read it within {ARCHIVE_TIMEOUT_S:g} s")
         if isinstance(reply, ArchiveFailed):
             return Archive(error=reply.error)

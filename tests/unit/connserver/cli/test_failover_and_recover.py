@@ -11,13 +11,14 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver.admin.nodes.failover import fail_over
+from connserver.admin.recovery.survey import Retryable
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.recovery import ARCHIVE_CACHE_S, GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.cluster.admin_api.topology import SpreadGroups
 from connserver.cluster.feature_levels import KNOWN, OLDEST
-from connserver.errors import ClusterError, Retryable
+from connserver.errors import ClusterError, OutcomeUnknown
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, process_status, route
 
@@ -517,6 +518,23 @@ class TestRecover:
         result = run("recover", "0", "--yes")
         assert result.exit_code == 0
         assert "All groups are rolled back" in result.output
+
+    @pytest.mark.parametrize("slow", ["node", "archive"])
+    def test_a_timeout_does_not_decide_for_the_logs(self, all_down, slow) -> None:
+        timeouts = [OutcomeUnknown("n2 did not answer")]
+
+        def look(group: int, node: str) -> object:
+            if slow == "node" and node == "n2" and timeouts:
+                raise timeouts.pop()
+            is_late = slow == "archive" and timeouts
+            return {**all_down.logs[node], "archive": {"state": "asked"} if is_late else all_down.archive}
+
+        all_down.on["recover.look"] = look
+        assert "pass --newest" in str(run("recover", "--all", "--yes").exception)
+        assert not all_down.requests("recover.begin")
+        timeouts.clear()
+        output = run("recover", "--all", "--yes").output
+        assert "All groups are rolled back" in output and "resend their last webhooks" in output
 
     def recover_from_logs(self, cluster: FakeCluster, *arguments: str) -> str:
         result = run("recover", "--all", *arguments, "--yes")
