@@ -9,7 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from connserver.admin.backup.job import housekeeping, rclone_server
+from connserver.admin.backup import scheduled
+from connserver.admin.backup.job import housekeeping, offsite, rclone_server
 from connserver.admin.backup.repository import open_repository
 from connserver.admin.backup.scheduled import MAX_AGE_MINUTES
 from connserver.admin.backup.verify_chain import verify_repository
@@ -18,6 +19,7 @@ from connserver.admin.client import Admin
 from connserver.admin.host.database import existing_database
 from connserver.client import SyncClient
 from connserver.config import Locations
+from connserver.errors import ClusterError
 from tests.support.backup_job import SteppedJob
 from tests.support.cluster import PATIENT, new_cluster, wait_for
 
@@ -187,6 +189,17 @@ def test_the_last_step_is_uploaded_even_just_after_a_start(cluster, tmp_path):
     with closing(job.backups):
         job.backups.finish()
     assert coins(job) == before + 1
+
+
+def test_a_last_step_that_cannot_be_uploaded_is_reported(cluster, tmp_path, monkeypatch):
+    job = new_job(cluster, tmp_path).run()
+    mint(cluster, job)
+    monkeypatch.setattr(rclone_server, "HTTPConnection", Mock(side_effect=ConnectionRefusedError))
+    monkeypatch.setattr(offsite.OffsiteCopy, "synchronize", Mock(side_effect=ClusterError("no bucket")))
+    monkeypatch.setattr(scheduled, "log", Mock())
+    with closing(job.backups):
+        job.backups.finish()
+    assert scheduled.log.warning.call_args.args == ("backup.incomplete",)
 
 
 def test_a_graceful_stop_saves_everything_that_was_acknowledged(cluster, tmp_path):

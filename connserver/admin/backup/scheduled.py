@@ -98,7 +98,7 @@ class Backups:
         try:
             step = self._continuous.cut_last()
         except (ConnServerError, OSError) as error:
-            log.warning("backup.failed", reason=f"the last step was not written: {error}")
+            log.warning("backup.incomplete", reason=f"the last step was not written: {error}")
             return
         if not (self._is_offsite_continuous and self._offsite.is_uploader):
             return
@@ -108,6 +108,8 @@ class Backups:
             _, copied = self._offsite.newest
             if copied == step.position:
                 return
+        cause = self._sending.error or self._copying.error or "the remote lacks it"
+        log.warning("backup.incomplete", reason=f"the last step was not uploaded: {cause}")
 
     def close(self) -> None:
         """Release the connection and the rclone process."""
@@ -284,7 +286,7 @@ class BackupJob:
         thread.start()
         thread.join(FINISH_TIMEOUT_S)
         if thread.is_alive():
-            log.warning("backup.failed", reason="the last step was not saved and copied before the stop")
+            log.warning("backup.incomplete", reason="the last step was not saved and copied before the stop")
 
 
 def _format(moment: float) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
@@ -15,7 +15,7 @@ from connserver.admin.polling import Clock, until
 from connserver.admin.restore.journal import is_restoring, refuse_during_restore
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.states import group_of_worker
+from connserver.cluster.states import BACKUP, group_of_worker
 from connserver.errors import ClusterError
 from connserver.runtime.log_files import LogFile, parse
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
@@ -37,6 +37,8 @@ class Shutdown(AdminRecord, omit_defaults=True):
     not_archived: tuple[int, ...] = ()
     """The groups whose last changes did not reach PostgreSQL."""
     archive_errors: tuple[str, ...] = ()
+    not_backed_up: str = ""
+    """Why the last changes are in no backup, or not at the remote."""
 
 
 @operation("down", OPERATOR, Effect.DISRUPTS, in_console=False)
@@ -53,6 +55,7 @@ def stop_host(admin: Admin, allow_harm: bool = False, *, say: Callable[[str], No
         protect_last_copies(admin, say=say)
     # Opened at their current end, so that only this shutdown's lines are read.
     worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
+    backup_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob(f"{BACKUP}.log")]
     is_upgrading = (task := running_task(folder)) is not None and task.kind == "upgrade"
     if is_upgrading:  # it would start the processes again
         cancel_task(folder, SHUTDOWN_TIMEOUT_S, admin.clock)
@@ -64,6 +67,7 @@ def stop_host(admin: Admin, allow_harm: bool = False, *, say: Callable[[str], No
         stopped=is_running or is_upgrading,
         not_archived=tuple(sorted(errors)),
         archive_errors=tuple(dict.fromkeys(filter(None, errors.values()))),
+        not_backed_up=_backup_error(backup_logs),
     )
 
 
@@ -71,10 +75,19 @@ def _archive_errors(worker_logs: Iterable[LogFile]) -> dict[int, str]:
     """Return the groups whose workers have logged an incomplete archive, each with its error or ""."""
     errors = {}
     for file in worker_logs:
-        for fields in (parse(line.text) for line in file.read()):
-            if fields.get("event") == "archive.incomplete":
-                errors[group_of_worker(file.path.stem)] = str(fields.get("error", ""))
+        for fields in _events(file, "archive.incomplete"):
+            errors[group_of_worker(file.path.stem)] = str(fields.get("error", ""))
     return errors
+
+
+def _backup_error(backup_logs: Iterable[LogFile]) -> str:
+    events = (fields for file in backup_logs for fields in _events(file, "backup.incomplete"))
+    return next((str(fields.get("reason", "")) for fields in events), "")
+
+
+def _events(file: LogFile, event: str) -> Iterator[Mapping[str, object]]:
+    lines = (parse(line.text) for line in file.read())
+    return (fields for fields in lines if fields.get("event") == event)
 
 
 def stop_supervisor(supervisor: psutil.Process, clock: Clock = time) -> None:

@@ -19,7 +19,8 @@ def down_command(context: click.Context, file: str | None, allow_harm: bool, as_
     """Shut down this host's processes gracefully: gateways, workers, gossip processes, then PostgreSQL.
 
     Other hosts in the cluster keep running. The command also succeeds if nothing is running. It warns if the
-    latest changes did not reach PostgreSQL, and refuses if the game data exists only in memory.
+    latest changes did not reach PostgreSQL or the backups, and refuses if the game data exists only in
+    memory.
 
     \b
     Examples:
@@ -50,5 +51,11 @@ def down_command(context: click.Context, file: str | None, allow_harm: bool, as_
             f"{', '.join(map(str, result.not_archived))}{f' ({why})' if why else ''}. They are in the nodes' "
             "write-ahead logs, and will be archived after the next start with a working database. Do not "
             "move the game data or delete state directories until then.",
+            err=True,
+        )
+    if result.not_backed_up:
+        echo(
+            f"Warning: the backups lack the latest changes ({result.not_backed_up}). Before you give up this "
+            "server, start the game again, and check the backups in `cs-cluster status`.",
             err=True,
         )
