@@ -430,6 +430,10 @@ class Context(ABC):
         """For built-in parts: false if the group of this object seems to be down."""
         return True
 
+    def _is_owed(self, user: Object) -> bool:
+        """For built-in parts: whether a payment or other failed work has yet to reach a local user."""
+        return False
+
     def _is_private(self, room: Object) -> bool:
         """For built-in parts: whether a room of this partition is private."""
         return False

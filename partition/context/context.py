@@ -581,6 +581,9 @@ class RunContext(Context):
     def _is_reachable(self, target: Target) -> bool:
         return self._environment.people.is_reachable(oid_of(target))
 
+    def _is_owed(self, user: Object) -> bool:
+        return self._environment.people.is_owed(user.oid)
+
     def _is_private(self, room: Object) -> bool:
         return self._environment.people.is_private(room.named)
 

@@ -44,6 +44,12 @@ class People(Protocol):
     def is_reachable(self, user: int) -> bool:
         """Whether a call of this user is likely to be answered soon."""
 
+    def is_owed(self, user: int) -> bool:
+        """Whether a payment or other failed work has yet to reach this user."""
+
+    def payments(self, user: int) -> list[Message]:
+        """The payments and refunds of this user that the ledger has, the oldest first."""
+
     def members(self, room: str) -> list[Member]:
         """The members of a room that has an object, in the order of their names."""
 
@@ -180,6 +186,14 @@ class Nobody:
     def is_reachable(self, user: int) -> bool:
         """Always false."""
         return False
+
+    def is_owed(self, user: int) -> bool:
+        """Always false."""
+        return False
+
+    def payments(self, user: int) -> list[Message]:
+        """Always empty."""
+        return []
 
     def is_private(self, room: str) -> bool:
         """Always false."""

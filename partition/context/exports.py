@@ -69,6 +69,8 @@ def _collect(context: Any, me: Object) -> dict[str, Any]:
         "fields": fields,
         "data": data,
     }
+    if payments := context._environment.people.payments(me.oid):
+        export["payments"] = payments
     return {"export": outgoing(export), "pending": pending}
 
 

@@ -40,7 +40,9 @@ def may_have_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
 
 
 def may_expire(ctx: Context, me: Object) -> bool:
-    """Whether no guard wants to keep this guest, as one does during an unfinished purchase."""
+    """Whether nothing is owed to this guest, and no guard keeps it, as during an unfinished purchase."""
+    if ctx._is_owed(me):
+        return False
     try:
         ctx.check("expiry", me)
     except Refused:

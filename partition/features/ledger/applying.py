@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 MAX_TIMEOUTS: Final = 3
 MAX_DECISION_TIMEOUTS: Final = 100
-"""A listed payment can wait for an operator, but a listed ban lets its player in."""
+"""A listed payment can wait for an operator, but a listed password change lets a thief in."""
 KICK: Final = "kick"
 """The reference with which release 0.8.0 has recorded a kick. A restore revokes all sessions anyway."""
 NO_DETAILS: Final = (

@@ -215,6 +215,11 @@ class Entry(Record, kw_only=True, omit_defaults=True):
         return self.error is not None and self.error.code == OTHER_CONTENT.code
 
     @property
+    def keeps_player_out(self) -> bool:
+        """Whether it is a ban that the restored code has yet to apply. Only that code can tell its terms."""
+        return self.type == "ban" and self.state in NOT_YET_APPLIED_STATES and self.is_about_user
+
+    @property
     def is_uncompared(self) -> bool:
         """Whether a restore repeats it without knowing all that it has delivered."""
         return self.is_repeated and (self.steps is None or self.is_truncated)

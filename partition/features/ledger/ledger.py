@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf, nextafter
 from typing import ClassVar, Final
 
@@ -98,11 +98,17 @@ class Ledger:
         # Filling a slot takes eight deliberate hash collisions, which must not overwrite anything.
         return self._objects.allocate(partition_of(slot.first)), None
 
-    def entries_of(self, target: int) -> list[tuple[int, Entry]]:
+    def entries_of(self, target: int, kinds: Iterable[str] = KINDS) -> list[tuple[int, Entry]]:
         """Return the entries that concern an object, with their ids."""
-        oids = (oid for kind in KINDS for oid in self._store.ids_in(kind, partition_of(target)))
+        oids = (oid for kind in kinds for oid in self._store.ids_in(kind, partition_of(target)))
         entries = entries_in(map(self._store.image, oids))
         return [(oid, entry) for oid, entry in entries if entry.target == target]
+
+    def open_entries_of(self, target: int) -> list[Entry]:
+        """Return the entries about an object that have yet to be applied."""
+        if not self._store.count(OPEN):
+            return []
+        return [entry for _, entry in self.entries_of(target, [OPEN])]
 
     def put(self, oid: int, entry: Entry) -> None:
         """Create or replace an entry."""
@@ -195,6 +201,8 @@ class Ledger:
         reason = shown.problem
         if shown.delivered and (entry.is_repeated or entry.owed):
             reason += f". Its first run delivered {shown.delivered}"
+        if entry.keeps_player_out:
+            reason += ". The player cannot log in until this is applied or removed"
         return replace(
             row,
             needs_decision=entry.needs_decision,

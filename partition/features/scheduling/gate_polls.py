@@ -32,7 +32,7 @@ from partition.features.sessions.auth.gate import (
     longest_retry_s,
     restoring,
 )
-from partition.features.sessions.session import caller_of_session
+from partition.features.sessions.session import Session, caller_of_session
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.handlers.methods import Method
@@ -67,11 +67,14 @@ class GatePolls:
         self._gates = [_tolerant(each) for each in core.plugins.gates]
         self._visitor: Caller | None = None
         self._polled_at = -inf
+        self._has_seen_closure = False
+        """Whether the present code has told the visitor of a maintenance, which shows that it works."""
         core.states.changed.connect(lambda state: self._poll_soon())
 
     def plugins_changed(self) -> None:
         """Ask the new gates."""
         self._gates = [_tolerant(each) for each in self._core.plugins.gates]
+        self._has_seen_closure = False
         self._poll_soon()
 
     @property
@@ -122,6 +125,7 @@ class GatePolls:
             return
         with self._core.states.noting_reads() as fields:  # asked again, so that an open game pays nothing
             self._find_refusal(guard, MAINTENANCE, LOGIN)
+        self._has_seen_closure = True
         self._close(refusal)
         self._stops.record_closure(Closure(refusal.reason, fields))
         hold.end()
@@ -157,15 +161,15 @@ class GatePolls:
             if error is not None and error.code == code:
                 return error
             has_raised = error is not None and error.code == RAISED
-            if has_raised and method == LOGIN and self._stops.is_closed and self._fails_for_player(gate):
+            if has_raised and method == LOGIN and self._stops.is_closed and self._is_broken(gate):
                 raise _Undecided  # an update during the maintenance has broken it, so still nobody can play
         return None
 
-    def _fails_for_player(self, gate: Method) -> bool:
-        """Whether a gate raises for a disconnected player too. They take turns, so that none decides."""
-        sessions = [each for each in self._core.sessions.all() if each.binding is None and not each.bot]
+    def _is_broken(self, gate: Method) -> bool:
+        """Whether a gate that raises for the visitor does so for players, who are asked in turns."""
+        sessions = [each for each in self._core.sessions.all() if _is_subject_to_maintenance(each)]
         if not sessions:
-            return False
+            return not self._has_seen_closure
         session = sessions[int(self._turn.now) % len(sessions)]
         address = session.address or VISITOR_ADDRESS
         error = self._gate.ask_one(gate, LOGIN, "", caller_of_session(session), address, session.claims)
@@ -182,6 +186,11 @@ class GatePolls:
                     user=user, session=0, name=name, roles=frozenset(), build=LARGEST_INTEGER
                 )
         return self._visitor
+
+
+def _is_subject_to_maintenance(session: Session) -> bool:
+    """A connected client with a role may be a tester, whom the gate admits before it fails."""
+    return not session.bot and (session.binding is None or not session.roles)
 
 
 def _tolerant(gate: Method) -> Method:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Any
 
 from connserver.errors import Refused
@@ -31,6 +32,8 @@ class People:
         self._drains = core.drains
         self._router = core.router
         self._outbox = core.outbox
+        self._ledger = core.ledger
+        self._retries = core.executor.retries
         self._attendance = attendance
         self._request_address = ""
         self._request_claims: Message | None = None
@@ -50,6 +53,20 @@ class People:
     def is_reachable(self, user: int) -> bool:
         """Whether a call of this user is likely to be answered soon."""
         return self._router.is_local(user) or not self._outbox.is_unreachable(self._router.groups.of(user))
+
+    def is_owed(self, user: int) -> bool:
+        """Whether a payment or other failed work has yet to reach a user of this group."""
+        has_open_payment = any(entry.is_payment for entry in self._ledger.open_entries_of(user))
+        return has_open_payment or bool(self._retries.of_target(user))
+
+    def payments(self, user: int) -> list[Message]:
+        """The payments and refunds of a user of this group, without those of an erased namesake."""
+        entries = [entry for _, entry in self._ledger.entries_of(user) if entry.is_about_user]
+        return [
+            {"at": entry.at, "type": entry.type, "state": entry.shown_state, "reference": entry.reference}
+            for entry in sorted(entries, key=attrgetter("at"))
+            if entry.is_payment
+        ]
 
     def members(self, room: str) -> list[Member]:
         """The members of a room in the order of their names."""

@@ -3,12 +3,12 @@
 Inputs bypass the session's group, so only a disconnect stops them. A gate can depend on anything, even the
 time, so sessions are polled. Nothing here is stored. `gate_polls` decides what counts as maintenance.
 
-Invariant: a gate that fails lets nothing new in, but costs nobody a session or a payment.
+Invariant: a gate that fails lets nothing new in, but costs nobody a session, a payment or a match.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
@@ -44,6 +44,7 @@ UNGATED: Final = frozenset(
     {"hello", "ping", "time", "methods", "login", "session.resume", "logout", "room.leave"}
 )
 """The built-in methods that only maintain or end what a session already has."""
+ROOM_WRITES: Final = frozenset({"room.send", "room.update"})
 
 RECHECK_S: Final = 1.0
 RECHECK_SESSIONS: Final = 500
@@ -79,6 +80,11 @@ def restoring() -> TurnedAway:
     """Return the error for all clients while a restore's bans and passwords are being applied again."""
     reason = "the game is starting after a restore; try again shortly"
     return TurnedAway("unavailable", reason, code="restoring", retry_after_ms=1_000)
+
+
+def _room_kind_in(message: Message) -> str:
+    room = message.get("room")
+    return composed(room).partition(":")[0] if isinstance(room, str) else ""
 
 
 def _retry_range_ms(refusal: ClientError) -> range | None:
@@ -129,6 +135,15 @@ class Gate:
         """Whether nobody may log in yet, whatever the plugins say."""
         return self._ledger.is_replaying
 
+    def restore_refusal(self, user: int) -> TurnedAway | None:
+        """Return why a restore keeps a user out: its replay runs, or has failed to repeat their ban."""
+        if self.is_restoring:
+            return restoring()
+        if any(entry.keeps_player_out for entry in self._ledger.open_entries_of(user)):
+            reason = "this account awaits the game's operator after a restore; try again later"
+            return TurnedAway("unavailable", reason, code="restoring", retry_after_ms=DEFAULT_RETRY_MS)
+        return None
+
     # --- requests, which may get RequestMustWait ---
 
     def check_call(self, session: Session, name: str, message: Message) -> None:
@@ -138,12 +153,25 @@ class Gate:
             return
         if method is not None and not method.is_gated:
             return
-        room = message.get("room") if name == "room.join" else None
-        kind = composed(room).partition(":")[0] if isinstance(room, str) else ""
-        if error := self._ask(name, caller_of_session(session), session.address, session.claims, kind):
+        kind = _room_kind_in(message) if name == "room.join" else ""
+        errors = self._objections(name, caller_of_session(session), session.address, session.claims, kind)
+        for error in errors:
             if self._stops.is_closed:
                 self._urgent[session.oid] = session
+            elif isinstance(error, GateFailed) and self._is_move(name, method, message):
+                continue  # the match's clocks keep running
             raise error
+
+    def _is_move(self, name: str, method: Method | None, message: Message) -> bool:
+        """Whether a call acts in a match. Its room admits only members."""
+        if method is not None:
+            kind = method.room
+        elif name in ROOM_WRITES:
+            kind = _room_kind_in(message)
+        else:
+            return False
+        declared = self._dispatcher.plugins.rooms.get(kind)
+        return declared is not None and declared.is_match
 
     def check_http(self, method: Method, caller: Caller, address: str, claims: Message) -> None:
         """Raise ClientError unless a user may make an HTTP request, which is both a login and a call."""
@@ -196,12 +224,16 @@ class Gate:
     def _ask(
         self, name: str, caller: Caller, address: str, claims: Message, room: str = ""
     ) -> ClientError | None:
-        if self._hold.closure is not None and STAFF_ROLE not in caller.roles:
-            return self._hold.refusal()
+        return next(self._objections(name, caller, address, claims, room), None)
+
+    def _objections(
+        self, name: str, caller: Caller, address: str, claims: Message, room: str
+    ) -> Iterator[ClientError]:
+        if STAFF_ROLE not in caller.roles and (error := self._hold.refusal()) is not None:
+            yield error
         for gate in self._dispatcher.plugins.gates:
             if (error := self.ask_one(gate, name, room, caller, address, claims)) is not None:
-                return error
-        return None
+                yield error
 
     def ask_one(
         self, gate: Method, name: str, room: str, caller: Caller, address: str, claims: Message

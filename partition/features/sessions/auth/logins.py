@@ -28,7 +28,7 @@ from connserver.protocol.model import Message, Value
 from connserver.protocol.records import convert, replace
 from connserver.runtime.rate_limits import AddressLimit
 from partition.features.dispatcher import GroupOutcomes
-from partition.features.sessions.auth.gate import Gate, TurnedAway, restoring
+from partition.features.sessions.auth.gate import Gate, TurnedAway
 from partition.features.sessions.auth.login_handlers import bind_continuation, refuses_build
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.capacity.player_limit import PlayerLimit
@@ -232,8 +232,9 @@ class Logins:
         Raises LoginMustWait, RequestMustWait and, with `opens_session`, GameFull. Each causes a replay, so
         the request must not have had an effect yet.
         """
-        if self._gate.is_restoring:  # first, because a client forgets credentials that are rejected
-            return LoginGrant(), restoring()
+        # First, because a client forgets credentials that are rejected.
+        if (restoring := self._gate.restore_refusal(user)) is not None:
+            return LoginGrant(), restoring
         now = self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new:

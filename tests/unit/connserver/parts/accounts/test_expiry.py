@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import hmac
+import json
 from collections.abc import Callable
 
 import pytest
 
-from connserver import Context, Object
+from connserver import Context, HttpRequest, Object, Refused
 from connserver.admin.players.moderation import set_penalty
 from connserver.admin.players.users import change_roles
 from partition.testing import Client, TestWorld
@@ -49,6 +51,39 @@ def test_a_running_expiry_timer_spares_exempt_guests(world: TestWorld, reason: s
     KEPT[reason](world, guest)
     world.advance(365 * DAY_S)
     assert exists(world, guest)
+
+
+@pytest.mark.parametrize("path", ["/pay", "/forward"])
+def test_a_guest_whose_only_payment_is_parked_is_kept(path: str) -> None:
+    plugin = new_game()
+
+    def field(name: str) -> Callable[[HttpRequest], str]:
+        def read(request: HttpRequest) -> str:
+            request.verify_hmac("secret", "X-Signature")
+            return request.json()[name]
+
+        return read
+
+    @plugin.http("POST", "/pay", on=field("player"), key=field("order"))
+    def pay(ctx: Context, me: Object, request: HttpRequest) -> None:
+        raise Refused("unknown_product")
+
+    @plugin.http("POST", "/forward", key=field("order"))
+    def forward(ctx: Context, request: HttpRequest) -> None:
+        ctx.call(ctx.objects.user(request.json()["player"]), credit)
+
+    @plugin.internal
+    def credit(ctx: Context, me: Object) -> None:
+        raise KeyError("a bug")
+
+    world = TestWorld([plugin])
+    guest = open_as(world, "guest")
+    guest.call("logout")
+    body = json.dumps({"player": guest.user, "order": "1"})
+    signature = hmac.new(b"secret", body.encode(), "sha256").hexdigest()
+    world.http("POST", path, body=body, headers={"X-Signature": signature})
+    world.advance(65 * DAY_S)
+    assert len(world.parked) == 1 and exists(world, guest)
 
 
 def test_a_guest_expires_after_the_ban_or_the_role_has_ended(world: TestWorld) -> None:

@@ -29,12 +29,13 @@ DAY_S = 86_400
 
 
 class Shop:
-    """`products`, `player_field` and `is_till_open` stand for versions of the code."""
+    """`products`, `player_field`, `is_till_open` and `has_moderation` stand for versions of the code."""
 
     def __init__(self, partitions: int = 3, **options: Any) -> None:
         self.products = {"gold"}
         self.player_field = "player"
         self.is_till_open = True
+        self.has_moderation = True
         self.job_ids: list[str] = []
         self.world = TestWorld([self.plugin()], partitions=partitions, secrets={"PAY": SECRET}, **options)
         self.cluster = self.world._cluster
@@ -43,7 +44,7 @@ class Shop:
 
     def plugin(self) -> Plugin:
         plugin = Plugin("game", "1.0")
-        moderation = parts.Moderation(plugin, "mod")
+        moderation = parts.Moderation(plugin, "mod") if self.has_moderation else None
 
         @plugin.kind("player", user=True)
         class Player(Object):
@@ -113,6 +114,10 @@ class Shop:
                 credit(ctx, me, order)
             else:
                 me.orders.append(order)
+
+        @plugin.method("game.export")
+        def export(ctx: Context, me: Player) -> Any:
+            return ctx.export_user(me)
 
         @plugin.method("game.cheat")
         def cheat(ctx: Context, me: Player) -> None:

@@ -218,3 +218,15 @@ def test_an_erasure_reaches_payments_on_all_pages(monkeypatch: pytest.MonkeyPatc
         shop.pay(f"p{number}", path="/forward")
     shop.on_user(EraseUser, "annabel")
     assert "annabel" not in shop.stored()
+
+
+def test_an_export_has_the_players_own_payments() -> None:
+    shop = Shop()
+    assert "payments" not in shop.ann.call("game.export")
+    shop.pay("p1")
+    shop.pay("p2", "bob")
+    shop.pay("p3", product="unknown")
+    payments = shop.ann.call("game.export")["payments"]
+    assert [(each["reference"], each["state"]) for each in payments] == [("p1", "applied"), ("p3", "failed")]
+    shop.on_user(EraseUser, "annabel")
+    assert "payments" not in shop.world.login("annabel").call("game.export")

@@ -9,7 +9,7 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.admin_api.ledger import AssignPayment
-from connserver.cluster.admin_api.objects import RetryCall
+from connserver.cluster.admin_api.objects import AbandonJob, RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser, KickUser
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import even_groups, named_id, parse_oid, partition_of
@@ -143,6 +143,27 @@ def test_the_bans_of_a_bad_update_stay_left_out() -> None:
     for leave_out in (["ban:game"], []):
         shop.world.restore(backup, *leave_out)
         assert (login(shop, "annabel"), login(shop, "bob")) == ("ok", "banned")
+
+
+@pytest.mark.filterwarnings("ignore:Released clients")
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_ban_that_the_restored_code_lacks_keeps_its_player_out(is_removed: bool) -> None:
+    shop = Shop()
+    moderated = shop.plugin()
+    shop.has_moderation = False
+    shop.world.use([shop.plugin()], delete_data=True, allow_harm=True)
+    backup = shop.world.backup()
+    shop.world.use([moderated])
+    ban(shop, "bob")
+    shop.world.restore(backup)
+    assert (login(shop, "annabel"), login(shop, "bob")) == ("ok", "restoring")
+    assert "cannot log in" in shop.world.parked[0].reason
+    if is_removed:
+        shop.on_parked(AbandonJob)
+    else:
+        shop.world.use([moderated])
+        shop.world.advance(1)
+    assert login(shop, "bob") == ("ok" if is_removed else "banned")
 
 
 def test_an_erasure_is_repeated_and_lifts_no_ban() -> None:

@@ -323,6 +323,39 @@ def test_an_update_that_breaks_the_gate_does_not_end_the_maintenance():
     assert left_s(world) > TURN_S - 5
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_broken_gate_opens_no_group_that_has_only_rooms(seed):
+    world = TestWorld([game()], groups=8, seed=seed)
+    meet(world, f"chess:{seed}")
+    world.use([game(), door_with(lambda ctx: Refused("maintenance"))])
+    world.advance(5)
+    world.use([game(), door_with(lambda ctx: ctx.typo)])
+    world.advance(CLOSED_S)
+    assert the(world, "chess")["late_s"] is None
+
+
+def test_a_gate_that_fails_for_the_visitor_only_while_open_opens_every_group():
+    closed = [True]
+    door = door_with(lambda ctx: Refused("maintenance") if closed else ctx.claims["country"] != "XX")
+    world = TestWorld([door], groups=2)
+    world.advance(5)
+    closed.clear()
+    world.advance(2)
+    assert not any(group.core.stops.is_closed for group in world._cluster.groups)
+
+
+def test_a_broken_gate_stops_no_move_but_the_next_gate_can():
+    world = TestWorld([game()])
+    ann, _ = meet(world, "duel")
+    room = ann.call("ranked.status")["room"]
+    world.use([door_with(lambda ctx: ctx.typo), game()])
+    assert ann.call("ranked.status")["code"] == "gate_failed"
+    doors(world, closed="suspended")
+    assert ann.call("duel.win", room=room)["code"] == "suspended"
+    doors(world, closed="")
+    assert ann.call("duel.win", room=room)["status"] == 0
+
+
 def test_a_gate_that_fails_only_for_the_visitor_ends_the_maintenance():
     world, _ = replace_closed_gate(lambda ctx: {"ann": True, "bob": True}[ctx.user_name])
     assert the(world, "chess")["late_s"] is not None
