@@ -55,10 +55,12 @@ def _checks(plugin: Plugin) -> Iterator[Callable[..., Any]]:
 
 
 def _warn_if_open(file: str, function: ast.FunctionDef) -> None:
-    returns = list(_own(function.body, ast.Return))
-    if not any(_is_constant(each.value, True) for each in returns):
+    results = [
+        (each.lineno, value) for each in _own(function.body, ast.Return) for value in _results(each.value)
+    ]
+    if not any(_is_constant(value, True) for _, value in results):
         return
-    silent = [each.lineno for each in returns if each.value is None or _is_constant(each.value, None)]
+    silent = [line for line, value in results if value is None or _is_constant(value, None)]
     if silent:
         line, remedy = min(silent), "write `return False` here"
     elif _can_complete(function.body):
@@ -69,6 +71,11 @@ def _warn_if_open(file: str, function: ast.FunctionDef) -> None:
         f"{function.name} returns True in some cases and None in others, {ADMITS_BY_DEFAULT}; "
         f"{remedy}, or `return True` if those players may pass"
     )
+
+
+def _results(value: ast.expr | None) -> list[ast.expr | None]:
+    """Return the alternatives of a conditional expression, or else the value itself."""
+    return [*_results(value.body), *_results(value.orelse)] if isinstance(value, ast.IfExp) else [value]
 
 
 def _can_complete(body: Sequence[ast.stmt]) -> bool:

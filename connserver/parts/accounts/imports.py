@@ -73,7 +73,7 @@ class ImportingCredentials(Credentials):
         player = keyless_player(f"{me.named} {ctx.now} {ctx.random.getrandbits(128)}")
         self.take_name(ctx, me, player, VERIFIED, scheme)
         user = ctx._create_user(player)
-        reply = ctx.call(user, self._set_up_player, name=me.named)
+        reply = ctx.call(user, self._set_up_player, name=me.named, fill=fill, arguments=arguments)
         return ctx.call(user, fill, then=self._finish_import, **arguments) if fill else reply
 
     @part.internal("finish-import")
@@ -95,9 +95,13 @@ class ImportingCredentials(Credentials):
         )
 
     @part.internal("import-player")
-    def _set_up_player(self, ctx: Context, me: Object, name: str) -> ImportedAccount:
+    def _set_up_player(
+        self, ctx: Context, me: Object, name: str, fill: str, arguments: dict[str, Any]
+    ) -> ImportedAccount:
         record = self._records.ensure(ctx, me)
         record.name = name
         record.browsers = []
         self._records.record_access(ctx, record)
+        if fill:  # a restore brings the account back, which must not be empty
+            ctx.record("access", f"{self.name} import", fill, **arguments)
         return {"user": me.named}

@@ -466,6 +466,8 @@ class Fulfillment(part.Part):
         if self._catalog.is_unlock(record):
             product = self._catalog.product_of(record)
             ctx.call(ctx.objects.user(record.player), self._on_unlock, missing_ok=True, product=product)
+            if is_owned(record):
+                self.restores.record_unlock(ctx, record)
 
     @part.internal("unlock", payment="refund")  # `on_payment` could repeat a bonus
     def _on_unlock(self, ctx: Context, me: Object, product: str) -> None:

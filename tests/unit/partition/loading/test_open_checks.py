@@ -66,6 +66,8 @@ def test_every_kind_of_check_is_reported_with_its_last_line(tmp_path, site):
     [
         (OPEN + "return False\n", False),
         (OPEN + "raise Refused('no')\n", False),
+        ("return True if ctx.roles else None\n", True),
+        ("return True if ctx.roles else False\n", False),
         (OPEN + "else:\n    return False\n", False),
         (OPEN + "elif ctx.roles:\n    return False\n", True),
         ("if ctx.roles:\n    raise Refused('no')\nself.troops = int(True)\n", False),

@@ -85,3 +85,18 @@ def test_rows_that_cannot_work_are_refused():
     assert importer.call("old.import", name="a", old_hash=BCRYPT.hash("x"), gold=1)["code"] == "bad_name"
     assert world.guest("eve").call("old.import", name="ann", old_hash="", gold=1)["error"] == "forbidden"
     assert not world.all("account-name")
+
+
+@pytest.mark.parametrize("leave_out", [[], ["access:staff"]])
+def test_a_restore_repeats_an_import_with_its_data_or_not_at_all(leave_out):
+    world, importer = start()
+    backup = world.backup()
+    row = {"name": "ann", "old_hash": BCRYPT.hash("plum"), "gold": 80}
+    importer.call("old.import", **row)
+    world.restore(backup, *leave_out)
+    world.restore(backup)
+    again = world.guest("script").call("old.import", **row | {"gold": 90})
+    assert again.get("code") == (None if leave_out else "taken")
+    user = enter(world, "phone", "plum")["user"]
+    assert world.fields(world.guest("phone", user=user))["gold"] == (90 if leave_out else 80)
+    assert not world.parked

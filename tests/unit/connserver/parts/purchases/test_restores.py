@@ -1,5 +1,9 @@
 """The ledger repeats deliveries and refunds after a restore, and the stores' reports add nothing to them."""
 
+from random import Random
+
+import pytest
+
 from connserver.admin.calls import retry_call
 from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, Game
@@ -48,3 +52,30 @@ def test_a_purchase_that_is_refunded_while_it_waits_delivers_nothing(game: Game)
     game.world.advance(POLL_S)
     assert game.field() == 100 and not game.world.parked
     assert sorted(game.records()) == ["delivered", "refunded"]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_an_unlock_stays_with_its_last_holder(game: Game, seed: int) -> None:
+    random = Random(seed)
+    names = ["annabel", "bob", "cleo"]
+    receipts = [game.google.buy("crown"), game.google.buy("crown", shared=True)]
+    backups = [game.world.backup()]
+
+    def holdings() -> list[tuple[bool, int]]:
+        players = [game.world.login(name) for name in names]
+        result = [(game.owns(player), game.field(player=player)) for player in players]
+        for player in players:
+            player.call("logout")
+        return result
+
+    for _ in range(12):
+        player = game.world.login(random.choice(names))
+        game.redeem(random.choice(receipts[: 1 + seed % 2]), player)
+        player.call("logout")
+        game.world.advance(10)
+        backups.append(game.world.backup())
+        if random.random() < 0.4:
+            expected = holdings()
+            game.world.restore(random.choice(backups))
+            game.world.advance(10)
+            assert holdings() == expected and not game.world.parked
