@@ -203,7 +203,8 @@ class Daemon:
             events = PeerEvents(
                 published=self._published,
                 direct=self._direct,
-                down=self._peer_down,
+                down=self._logs.peer_down,
+                exited=self._node.refuses_connections,
                 secret=self._compare_secret,
                 gateway=self._from_joined_gateway,
                 admits=self._admits,
@@ -300,10 +301,6 @@ class Daemon:
 
     def _compare_secret(self, peer: str, fits: bool) -> None:
         self._perform(self._node.compare_secret(peer, fits, self._secret_file, self._loop.time()))
-
-    def _peer_down(self, peer: str) -> None:
-        self._node.refuses_connections(peer)
-        self._logs.peer_down(peer)
 
     def _from_local(self, frames: list[bytes]) -> None:
         if len(frames) != 2:

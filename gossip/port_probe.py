@@ -18,11 +18,26 @@ MAX_AGE_S: Final = 5.0
 def connection_problem(endpoint: str) -> str:
     """Connect to `tcp://HOST:PORT`, and return why that fails or "". Blocks."""
     try:
-        address = Endpoint.parse(endpoint.removeprefix("tcp://"))
-        RESOLVER.connect(address.host, address.port, CONNECT_TIMEOUT_S).close()
+        _connect(endpoint)
     except (OSError, ValueError) as error:
         return f"cannot connect to {endpoint} ({error}); allow the port in the firewall"
     return ""
+
+
+def refuses_connections(endpoint: str) -> bool:
+    """Whether the host of an endpoint whose connection has failed answers that nothing listens. Blocks."""
+    if not endpoint.startswith("tcp://"):
+        return True  # no network can explain the failure
+    try:
+        _connect(endpoint)
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def _connect(endpoint: str) -> None:
+    address = Endpoint.parse(endpoint.removeprefix("tcp://"))
+    RESOLVER.connect(address.host, address.port, CONNECT_TIMEOUT_S).close()
 
 
 class PortProbe:

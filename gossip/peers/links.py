@@ -6,6 +6,7 @@ only that one works. `reconnect` replaces the sockets to a silent peer, because 
 so never notices that the other end is gone.
 
 If a peer's process has exited, its host refuses connections, and `PeerEvents.down` reports that at once.
+ZeroMQ reports a missing route in the same way, so `PeerEvents.exited` follows only after a test of our own.
 `PeerEvents.secret` reports when a peer stops or resumes accepting this node's secrets.
 
 Frames: PUB sends [topic, handshake, payload]. A DEALER sends [topic, payload], which the ROUTER receives
@@ -17,7 +18,9 @@ payload is for. Gateways on machines without a node send [payload] to the same R
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -27,6 +30,7 @@ from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Peer, PeerMonitor, SendResult
 from gossip.peers.handshake import PREFIX, Handshake
+from gossip.port_probe import refuses_connections
 
 if TYPE_CHECKING:
     from connserver.config import Locations
@@ -46,7 +50,8 @@ class PeerEvents(Struct, frozen=True):
 
     * `admits(peer, handshake, published)` decides whether a message is passed on (see Peering).
     * `arriving(peer)`: a chunk of a long message has arrived.
-    * `down(peer)`: the peer's process has exited.
+    * `down(peer)`: the connection has ended, and a new one has failed.
+    * `exited(peer)`: the reason is that the peer's process has exited.
     * `secret(peer, fits)`: the peer accepts or rejects this node's secret.
     * `gateway(identity, payload)`: a message from a gateway on a machine without a node.
     * `files(identity, payload)`: a request for the published web files.
@@ -56,6 +61,7 @@ class PeerEvents(Struct, frozen=True):
     published: Receive
     direct: Receive = lambda peer, topic, payload: None
     down: Callable[[str], None] = lambda peer: None
+    exited: Callable[[str], None] = lambda peer: None
     secret: Callable[[str, bool], None] = lambda peer, fits: None
     gateway: Callable[[bytes, bytes], None] = lambda identity, payload: None
     admits: Callable[[str, bytes, bool], bool] = lambda peer, handshake, published: True
@@ -83,6 +89,8 @@ class PeerLinks:
         self._topics = topics
         self._events = events
         self._failing_since: dict[str, float] = {}
+        self._probed: set[str] = set()
+        """The peers whose port is being tested."""
         self._names = {PREFIX + peer.encode(): peer for peer in peers}
         self._callers: dict[str, bytes] = {}
         """The handshake with which each peer has connected to this process."""
@@ -142,13 +150,13 @@ class PeerLinks:
         subscriber = sockets.subscriber(self._context, locations.publish_endpoint(peer), self._topics)
         endpoint, events = locations.peer_endpoint(peer), self._events
         dealer, monitor = sockets.watched_dealer(self._context, self._handshake, endpoint)
-        self._watch(peer, monitor)
+        self._watch(peer, endpoint, monitor)
         handle, handle_direct = (self._handler(peer, each) for each in (events.published, events.direct))
         handle_chunk = self._handler(peer, lambda peer, topic, chunk: events.arriving(peer))
         self._subscribers[peer] = Port(self._loop, subscriber, handle, handle_chunk)
         self._dealers[peer] = Port(self._loop, dealer, handle_direct, handle_chunk)
 
-    def _watch(self, peer: str, monitor: PeerMonitor) -> None:
+    def _watch(self, peer: str, endpoint: str, monitor: PeerMonitor) -> None:
         def received(frames: list[bytes]) -> None:
             event = monitor.read(frames)
             if event is Peer.OTHER_SECRET:
@@ -159,8 +167,26 @@ class PeerLinks:
                 self._events.secret(peer, True)
             if event is Peer.EXITED:
                 self._events.down(peer)
+                self._confirm_exit(peer, endpoint)
 
         self._monitors[peer] = monitor, Port(self._loop, monitor.socket, received)
+
+    def _confirm_exit(self, peer: str, endpoint: str) -> None:
+        """A node that took a cut for the exit of the others would not know that it is isolated."""
+
+        def probe() -> None:
+            has_exited = refuses_connections(endpoint)
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(report, has_exited)
+
+        def report(has_exited: bool) -> None:
+            self._probed.discard(peer)
+            if has_exited and peer in self._monitors:
+                self._events.exited(peer)
+
+        if peer not in self._probed:
+            self._probed.add(peer)
+            threading.Thread(target=probe, daemon=True).start()
 
     def _stop_watching(self, peer: str) -> None:
         monitor, port = self._monitors.pop(peer)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from functools import partial
 from typing import TYPE_CHECKING
 
 from connserver.transport import sockets
@@ -91,8 +90,11 @@ class PeerPipes:
         return self._locations.peer_endpoint(node).removeprefix("ipc://")
 
     def _connect(self, peer: str) -> None:
-        down = partial(self._events.down, peer)
-        self._pipes[peer] = Pipe(self._loop, self._path(peer), self._handshake, _ignore, on_exited=down)
+        def exited() -> None:
+            self._events.down(peer)
+            self._events.exited(peer)
+
+        self._pipes[peer] = Pipe(self._loop, self._path(peer), self._handshake, _ignore, on_exited=exited)
 
     def _received(self, handshake: bytes, data: bytes) -> None:
         peer = self._names.get(handshake.partition(b" ")[0])

@@ -75,6 +75,17 @@ class Isolate(Cut):
         return [way for other in _others(world, node) for way in _both(node, other)]
 
 
+class IsolateAndReset(Isolate):
+    """The node's connections to the others end at once, and it cannot make new ones."""
+
+    name = "isolate-reset"
+
+    def strike(self, world: World) -> None:
+        super().strike(world)
+        for source, target in self.ways_cut[::2]:
+            world.network.reset_connections(source, target)
+
+
 class IsolateBackup(Cut):
     """Cuts a backup's node off from all others, in both directions."""
 

@@ -155,6 +155,13 @@ def test_clients_are_served_during_a_network_partition(world: World, fault: faul
             assert f"{first} and {two} cannot reach each other" in alerts, name
 
 
+def test_a_node_that_cannot_connect_does_not_take_the_others_for_exited(world: World) -> None:
+    fault = faults_network.IsolateAndReset(until_served=True)
+    holds(world, fault, group=1, stall_s=trial.SERVED_S)
+    cut_off = fault.ways_cut[0][0]
+    assert f"Node {cut_off} is isolated" in fault.alerts[cut_off]
+
+
 def test_nothing_is_acknowledged_without_a_majority(world: World) -> None:
     holds(world, faults_network.IsolateAll(1.0))
 

@@ -128,6 +128,10 @@ class Network:
         for source, target in list(self._cuts):
             self.heal(source, target)
 
+    def reset_connections(self, source: str, target: str) -> None:
+        """Make the TCP connections of `source` with `target` fail there."""
+        _run("ip", "netns", "exec", self._space(source), "ss", "--kill", "--tcp", "dst", self.address(target))
+
     def block(self, source: str, target: str, port: int) -> None:
         """Drop what `source` sends to this TCP port of `target`, as a firewall does."""
         self._filter(source, "add", target, port)
