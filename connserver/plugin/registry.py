@@ -697,6 +697,9 @@ class Plugin:
         The signature is `def card(ctx: Context, me: Player) -> dict[str, str]`. The handler runs on the user
         object when the user joins a room or reconnects, and after `ctx.update_profile`. The dicts from
         multiple handlers are merged, up to 4 KiB in total.
+
+        A handler that fails adds nothing, and a larger profile is empty. A join then fails with the code
+        `profile_failed` if its check asks for a missing key. A timeout is retried three times.
         """
         self.profiles.append(self._hook(function))
         return function

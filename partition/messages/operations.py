@@ -231,11 +231,15 @@ class Resume(Operation, tag="room.resume", kw_only=True):
 
 READINGS: Final = "cs.readings"
 """The key in a profile for what parts know about the user, by the name of the reading."""
+INCOMPLETE: Final = "cs.incomplete"
+"""The key that marks a profile which lacks the result of a handler."""
 
 
 def visible_profile(profile: Fields) -> Fields:
     """Return a profile as games see it."""
-    return {key: profile[key] for key in profile if key != READINGS} if READINGS in profile else profile
+    if READINGS not in profile and INCOMPLETE not in profile:
+        return profile
+    return {key: value for key, value in profile.items() if key not in (READINGS, INCOMPLETE)}
 
 
 class ShowProfile(Operation, tag="room.profile"):

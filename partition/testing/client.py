@@ -218,6 +218,8 @@ class Client:
         if request is None:
             return  # a repeated request can be answered twice
         self.replies[number] = reply
+        if request["msg"] == "room.leave" and reply["status"] == 0:
+            self._shared.pop(str(request.get("room")), None)
         if request["msg"] == "room.join":
             room = reply.get("room", request.get("room"))
             self._seen(room, reply.get("seq"))

@@ -4,13 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NoReturn
 
+from connserver.errors import ClientError
 from connserver.plugin.rooms import Member
 from connserver.protocol.references import Ref
 from partition.features.rooms.room import NOT_CONNECTED, Viewer, key_of
 from partition.features.rooms.room_registry import RoomRegistry
-from partition.messages.operations import READINGS, Join, visible_profile
+from partition.messages.operations import INCOMPLETE, READINGS, Join, visible_profile
+
+
+class _IncompleteProfile(dict[str, Any]):
+    """Keeps an access check from taking a lost key, such as "is_barred", for an absent one."""
+
+    def __missing__(self, key: object) -> NoReturn:
+        reason = f"the profile lacks {key!r}, because a profile handler has failed or returned too much"
+        raise ClientError("plugin_error", reason, code="profile_failed")
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key) or self.__missing__(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key]
 
 
 class Attendance:
@@ -26,6 +41,7 @@ class Attendance:
     @staticmethod
     def newcomer(join: Join, secret: str) -> Member:
         """Build the `Member` for a joining user."""
+        profile = visible_profile(join.profile)
         return Member(
             name=join.name,
             key=key_of(join.user, join.name, secret),
@@ -33,7 +49,7 @@ class Attendance:
             online=join.binding != NOT_CONNECTED or join.is_bot,
             is_bot=join.is_bot,
             roles=join.roles,
-            profile=visible_profile(join.profile),
+            profile=_IncompleteProfile(profile) if INCOMPLETE in join.profile else profile,
         )
 
     @contextmanager
