@@ -63,8 +63,8 @@ from gossip.membership.membership import MembershipTiming
 from gossip.node import GossipNode
 from gossip.peers.links import GATEWAY, PeerEvents, PeerLinks
 from gossip.peers.pipes import PeerPipes, connect_peers
+from gossip.peers.port_probe import PortProbe
 from gossip.placement.node_folder import NodeFolder
-from gossip.port_probe import PortProbe
 from gossip.routing.checks import Probes
 from gossip.startup import identity_of, read_startup_state, replication_of
 from gossip.startup_failure import StartupFailure

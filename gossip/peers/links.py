@@ -30,7 +30,7 @@ from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Peer, PeerMonitor, SendResult
 from gossip.peers.handshake import PREFIX, Handshake
-from gossip.port_probe import refuses_connections
+from gossip.peers.port_probe import refuses_connections
 
 if TYPE_CHECKING:
     from connserver.config import Locations

@@ -16,7 +16,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -430,10 +430,23 @@ def _has_lost_page_cache(previous: Boot | None, current: Boot) -> bool:
     return previous.boot_id != current.boot_id
 
 
-def stored_heads(folder: Path) -> dict[int, tuple[int, int, int]]:
-    """Read a stopped node's log without changing it: (era, log_view, head) of each group that has entries."""
+def stored_heads(
+    folder: Path, counts: Callable[[bytes], bool] | None = None
+) -> dict[int, tuple[int, int, int]]:
+    """Read a stopped node's log without changing it: (era, log_view, head) of each group that has entries.
+
+    With `counts`, the head is the last entry whose payload it accepts, or 0.
+    """
     node = restore((number, path.read_bytes()) for number, path in _segments(folder)).node
-    return {int(group): (log.era, log.log_view, log.head) for group, log in node.groups.items() if log.head}
+    heads = {}
+    for group, log in node.groups.items():
+        if not log.head:
+            continue
+        head = log.head
+        if counts is not None:
+            head = max((op for op, entry in log.entries.items() if counts(entry.payload)), default=0)
+        heads[int(group)] = log.era, log.log_view, head
+    return heads
 
 
 def _segments(folder: Path) -> list[tuple[int, Path]]:

@@ -125,6 +125,20 @@ def test_a_game_whose_last_changes_are_only_in_its_logs_needs_consent(game: Game
     assert game.earn() == 5
 
 
+def test_a_restore_gives_up_if_the_database_lacks_a_ledger_entry(game: Game, postgres: str) -> None:
+    game.configure(f'[storage]\ndsn = "{postgres}"\n')
+    game.cluster.up()
+    game.back_up_at_5_and_reach_7()
+    with psycopg.connect(postgres, autocommit=True) as database:
+        database.execute("ALTER TABLE partition_groups ADD CONSTRAINT is_stuck CHECK (false) NOT VALID")
+        game.run("user", "role", "ann", "--add", "staff")
+        assert "PostgreSQL was behind" in game.run("restore", "--from", game.backup, "--yes", status=1)
+        database.execute("ALTER TABLE partition_groups DROP CONSTRAINT is_stuck")
+    assert game.earn() == 7
+    game.run("restore", "--from", game.backup, "--yes")
+    assert game.earn() == 5 and "staff" in game.run("user", "role", "ann")
+
+
 def test_a_broken_database_is_set_aside(game: Game) -> None:
     game.cluster.up()
     game.back_up_at_5_and_reach_7()

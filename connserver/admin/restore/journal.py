@@ -39,6 +39,7 @@ class Order(Struct, frozen=True, kw_only=True):
     * `source`: where the backup came from; release 0.8.0 leaves it out.
     * `new_from`: for a machine without game data, what the command has selected, so that it can be repeated.
       Such a restore replaces nothing, and leaves the start to its caller.
+    * `needs_ledger`: whether to give up if the database lacks entries of the ledger that the logs have.
     """
 
     cluster_id: str
@@ -52,6 +53,7 @@ class Order(Struct, frozen=True, kw_only=True):
     former_groups: int | None = None
     source: Fetched | None = None
     new_from: str = ""
+    needs_ledger: bool = False
 
 
 class Journal(Struct, frozen=True):

@@ -216,7 +216,8 @@ class DeployedGame:
         if any({*state.all_nodes} != {*order.nodes} for state in stopped):
             raise ClusterError("the cluster's nodes have just changed; restore again")
         heads = acknowledged_heads([head for state in stopped for head in state.heads])
-        leader.run("load", Request(Journal(order), heads=heads), object)
+        facts = [head for state in stopped for head in state.facts]
+        leader.run("load", Request(Journal(order), heads=heads, facts=facts), object)
 
     def _resume_all(self, order: Order) -> Journal:
         """The leader comes first, so that a journal remains somewhere until every machine has started."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from itertools import groupby
 from math import ceil
 from operator import itemgetter
@@ -35,16 +36,34 @@ class _Unreadable(ClusterError):
     """The database cannot be dumped, as opposed to a backup that cannot be written."""
 
 
+class _LacksFacts(Exception):
+    """The logs have entries of the ledger that the database lacks."""
+
+
 def log_heads(config: ClusterConfig) -> Heads:
     """Return the ends of this stopped machine's logs."""
+    try:
+        return _read_heads(config)
+    except OSError:
+        return [UNREADABLE_HEAD]
+
+
+def ledger_heads(config: ClusterConfig) -> Heads:
+    """Return the last changes of the ledger that are in this stopped machine's logs."""
+    from partition.interface.ledger import may_change_ledger
+
+    try:
+        return [(group, era, op) for group, era, op in _read_heads(config, may_change_ledger) if op]
+    except OSError:
+        return []
+
+
+def _read_heads(config: ClusterConfig, counts: Callable[[bytes], bool] | None = None) -> Heads:
     from gossip.interface import newest_heads
 
     locations = Locations(config)
-    try:
-        with acting_as(locations.owner):
-            newest = newest_heads(locations.node_dir(node.name) for node in config.host_nodes)
-    except OSError:
-        return [UNREADABLE_HEAD]
+    with acting_as(locations.owner):
+        newest = newest_heads((locations.node_dir(node.name) for node in config.host_nodes), counts)
     return [(group, era, op) for group, (era, _, op) in newest.items()]
 
 
@@ -62,8 +81,13 @@ def acknowledged_heads(heads: Heads) -> Heads:
     return acknowledged
 
 
-def save_present(config: ClusterConfig, order: Order, heads: Heads, progress: Progress) -> Journal:
-    """Write a full backup with the history among the scheduled ones, and return the journal that says so."""
+def save_present(
+    config: ClusterConfig, order: Order, heads: Heads, facts: Heads, progress: Progress
+) -> Journal:
+    """Write a full backup with the history among the scheduled ones, and return the journal that says so.
+
+    `facts` are the `ledger_heads` of all machines.
+    """
     from connserver.admin.backup.loading import database_owner
 
     locations = Locations(config)
@@ -75,12 +99,14 @@ def save_present(config: ClusterConfig, order: Order, heads: Heads, progress: Pr
     if dsn and database_owner(dsn) is None:
         return unsaved  # the operator has named an empty database in place of a broken one
     file = locations.backup_dir / Series(config.cluster.name, order.leader, order.former_id).name(now)
+    ends = {group: (era, op) for group, era, op in heads}
+    required = [(group, era, op) for group, era, op in facts if (era, op) <= ends.get(group, (0, 0))]
     try:
         with write_errors(file):
             with acting_as(locations.owner):
                 file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with replacing(file, owner=locations.owner) as stream:
-                is_complete = _dump(config, stream, heads, progress)
+                is_complete = _dump(config, stream, heads, required if order.needs_ledger else [], progress)
                 append_attachments(stream, config, progress, web_files=True)
     except _Unreadable as error:
         if dsn:
@@ -93,8 +119,10 @@ def save_present(config: ClusterConfig, order: Order, heads: Heads, progress: Pr
     return Journal(order, now, str(file), keeps_logs=not is_complete)
 
 
-def _dump(config: ClusterConfig, stream: IO[bytes], heads: Heads, progress: Progress) -> bool:
-    """Return whether the dump has everything that is in the logs."""
+def _dump(
+    config: ClusterConfig, stream: IO[bytes], heads: Heads, required: Heads, progress: Progress
+) -> bool:
+    """Return whether the dump has all `heads`. Raises ClusterError if it lacks one that is `required`."""
     from connserver.storage.connection import Bounds, connect, major_version, storage_errors
     from connserver.storage.dump_programs import programs_for_server
 
@@ -107,9 +135,17 @@ def _dump(config: ClusterConfig, stream: IO[bytes], heads: Heads, progress: Prog
             with connect(dsn, "restore", Bounds()) as connection, storage_errors(dsn):
                 major = major_version(connection)
                 is_complete = has_archived(connection, heads)
+                if not has_archived(connection, required):
+                    raise _LacksFacts
             refuse_refill(dsn)
             programs = programs_for_server(major, locations.storage_dir, progress.show)
             dump_database(programs, dsn, stream, show_size, history=True)
+    except _LacksFacts:
+        raise ClusterError(
+            "PostgreSQL was behind when the game stopped, and lacks its last payments, bans or other entries "
+            "of the ledger. Restore again once `cs-cluster status` shows that the storage has caught up, or "
+            "pass --allow-harm to lose them"
+        ) from None
     except (ClusterError, StorageError) as error:
         raise _Unreadable(str(error).partition("\n")[0]) from None
     return is_complete

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from connserver import system
 from connserver.admin.deploy.layout import REPLY_MARKER, Reply
@@ -26,7 +27,7 @@ from connserver.admin.restore.journal import Journal, Order, is_restoring, read_
 from connserver.admin.restore.local import LocalGame, await_result, read_outcome
 from connserver.admin.restore.planning import plan_restore
 from connserver.admin.restore.runner import Runner
-from connserver.admin.restore.saving import Heads, log_heads
+from connserver.admin.restore.saving import Heads, ledger_heads, log_heads
 from connserver.admin.restore.source import Selection
 from connserver.admin.restore.switch import await_restore, present_id
 from connserver.config import ClusterConfig, load_cluster
@@ -47,10 +48,14 @@ class Request(Struct, frozen=True):
     upload: Fetched | None = None
     leave_out: tuple[str, ...] = ()
     heads: Heads = field(default_factory=list)
+    facts: Heads = field(default_factory=list)
 
 
 class MachineState(Struct, frozen=True, kw_only=True):
-    """`archive` has the generation and node of a shared embedded PostgreSQL. `heads` follow a stop."""
+    """`archive` has the generation and node of a shared embedded PostgreSQL.
+
+    After a stop, `heads` are the machine's `log_heads`, and `facts` its `ledger_heads`.
+    """
 
     cluster_id: str
     own_nodes: list[str]
@@ -58,6 +63,7 @@ class MachineState(Struct, frozen=True, kw_only=True):
     archive: tuple[int, str] = (0, "")
     unfinished: Order | None = None
     heads: Heads = field(default_factory=list)
+    facts: Heads = field(default_factory=list)
 
 
 class _PipedProgress:
@@ -73,7 +79,7 @@ class _PipedProgress:
             print(SHOW_MARKER + text)
 
 
-def _state(config: ClusterConfig, heads: Heads) -> MachineState:
+def _state(config: ClusterConfig) -> MachineState:
     journal = read_journal(config)
     return MachineState(
         cluster_id=present_id(config),
@@ -81,7 +87,6 @@ def _state(config: ClusterConfig, heads: Heads) -> MachineState:
         all_nodes=[node.name for node in config.nodes],
         archive=stored_replacement(config).rank if is_shared(config) else (0, ""),
         unfinished=journal.order if journal else None,
-        heads=heads,
     )
 
 
@@ -97,7 +102,7 @@ def _run(config: ClusterConfig, stage: str, request: Request) -> object:
         if is_restoring(config):
             refuse_during_restore(config)
         Runner(config).check()
-        return _state(config, [])
+        return _state(config)
     if stage == "plan":
         source = partial(_receive, request.upload) if request.upload else request.selection
         return plan_restore(config, source, progress, request.leave_out)
@@ -118,9 +123,9 @@ def _run(config: ClusterConfig, stage: str, request: Request) -> object:
             run_step(steps.check_task, order)
         case "stop":
             run_step(steps.stop_task, order)
-            result = _state(config, log_heads(config))
+            result = replace(_state(config), heads=log_heads(config), facts=ledger_heads(config))
         case "load":
-            run_step(steps.load_task, order, request.heads)
+            run_step(steps.load_task, order, request.heads, request.facts)
         case "resume" if is_running(config) and read_journal(config) is None:
             # After a reboot, the leader's supervisor has this host's task until the others have started.
             LocalGame(config, progress).discard(order)

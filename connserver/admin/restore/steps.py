@@ -29,7 +29,7 @@ from connserver.admin.restore.journal import (
     write_journal,
 )
 from connserver.admin.restore.runner import Runner
-from connserver.admin.restore.saving import Heads, log_heads, save_present
+from connserver.admin.restore.saving import Heads, ledger_heads, log_heads, save_present
 from connserver.admin.restore.switch import conclude, is_leader, load, present_id, settle
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.status import Status
@@ -79,7 +79,7 @@ def restore_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None
     failure = None
     try:
         _stop(config, order, runner, task)
-        _load(admin, order, log_heads(config), task)
+        _load(admin, order, log_heads(config), ledger_heads(config), task)
     except Exception as error:  # whatever has failed, the game must not stay down
         failure = error
     journal = read_journal(config)
@@ -116,9 +116,10 @@ def stop_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
 
 
 def load_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
-    """On the leader: save the present data and load the backup, given the `Order` and all `Heads`."""
+    """On the leader: save the present data and load the backup, given the `Order` and both `Heads`."""
     order = msgspec.json.decode(arguments[0], type=Order)
-    _load(admin, order, msgspec.json.decode(arguments[1], type=Heads), task)
+    heads, facts = (msgspec.json.decode(each, type=Heads) for each in arguments[1:])
+    _load(admin, order, heads, facts, task)
 
 
 def resume_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
@@ -163,14 +164,14 @@ def _stop(config: ClusterConfig, order: Order, runner: Runner, task: HostTask) -
     runner.stop()
 
 
-def _load(admin: Admin, order: Order, heads: Heads, task: HostTask) -> None:
+def _load(admin: Admin, order: Order, heads: Heads, facts: Heads, task: HostTask) -> None:
     config = active_config(admin.config)
     require_current(config, order)
     if read_journal(config) != Journal(order):  # this machine has rebooted, and abandoned the restore
         raise ClusterError(SUPERSEDED)
     with audited(admin, "restore", OPERATOR, {"moment": order.moment, "replaced": order.former_id}):
         _begin(task, SAVE)
-        journal = save_present(config, order, heads, task)
+        journal = save_present(config, order, heads, facts, task)
         _begin(task, LOAD)
         load(config, journal, task)
 

@@ -40,7 +40,7 @@ _REST_OF_TIME: Final = re.compile(
     help="A backup file, or a directory or rclone remote with scheduled backups. Default: the game's own.",
 )
 @leave_out_option
-@click.option("--allow-harm", is_flag=True, help="Restore a crashed game without saving its last changes.")
+@click.option("--allow-harm", is_flag=True, help="Restore even if the database lacks the last changes.")
 @dry_run_option("Print what would be restored and lost, and change nothing.")
 @yes_option
 @json_option
@@ -186,7 +186,8 @@ def _restore(
             game.discard(plan.order)
             return RestoreResult(restored=False, moment=plan.order.moment, preview=plan.preview)
         try:
-            return replace(game.restore(plan.order), preview=plan.preview)
+            order = replace(plan.order, needs_ledger=not allow_harm)
+            return replace(game.restore(order), preview=plan.preview)
         except StalePlan:
             say("The cluster has changed meanwhile, so the restore is planned again.")
 

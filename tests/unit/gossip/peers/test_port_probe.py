@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 
-from gossip.port_probe import PortProbe, connection_problem
+from gossip.peers.port_probe import PortProbe, connection_problem
 from tests.support.cluster import wait_for
 from tests.support.ports import free_port
 
