@@ -24,14 +24,15 @@ ERASURE_TIMEOUT_S: Final = 10.0
 """How long `erase_user` waits by default. An erasure that takes longer continues in the cluster."""
 
 
-class Export(AdminRecord):
-    """A user's data: the fields of the user object, and what each `on_export` handler has returned."""
+class Export(AdminRecord, omit_defaults=True):
+    """A user's data: the user object's fields, the results of the `on_export` handlers, and the payments."""
 
     user: str
     exported_at: float
     roles: list[str]
     fields: GameFields
     data: dict[str, GameFields]
+    payments: tuple[GameFields, ...] = ()
 
 
 class FinishedErasure(AdminRecord):

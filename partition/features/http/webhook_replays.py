@@ -1,13 +1,14 @@
 """Runs a webhook from the ledger, like one more attempt by its provider.
 
 The entry already has the key and the object, so the route's `verify`, `key` and `on` functions do not run
-again. They are where a game rejects old signatures.
+again. They are where a game rejects old signatures. Only a request that has never begun is asked for its key
+once more, because a resend would get that one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from connserver.errors import ClientError
 from connserver.protocol.records import replace
@@ -51,6 +52,11 @@ class WebhookReplays:
         if lacks_object or was_rejected:
             self._readdress(oid, entry, webhook, route)
             return
+        if key := self._changed_key(entry, slot, webhook, route):
+            successor = replace(entry, reference=key, variant=b"")
+            new_slot = _slot_for(successor, webhook, entry.target)
+            core.ledger.move(oid, entry, new_slot, successor, is_readdressed=not route.merges)
+            return
         if entry.owed and not entry.has_begun and self._answers.find(slot) is not None:
             # The backup has it from before the upgrade to the ledger, and those steps report nothing.
             entry = replace(entry, owed=())
@@ -72,10 +78,27 @@ class WebhookReplays:
             name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
             core.outcomes.apply(outcome, invocation.caller, request)
 
+    def _changed_key(self, entry: Entry, slot: Slot, webhook: Webhook, route: HttpRoute) -> str:
+        """Return the key that newer code gives to a failed request, if that is another one, or ""."""
+        core = self._core
+        if core.ledger.is_replaying or core.dispatcher.level < LEVEL:
+            return ""
+        has_run = entry.is_repeated or entry.has_begun or self._answers.find(slot) is not None
+        if has_run or entry.predecessors:
+            return ""
+        try:
+            key = self._select(webhook, route)["key"]
+        except ClientError:  # its signature is too old, for example
+            return ""
+        return "" if key == entry.reference else str(key)
+
+    def _select(self, webhook: Webhook, route: HttpRoute) -> dict[str, Any]:
+        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
+        return select(self._core, choose)
+
     def _readdress(self, oid: int, entry: Entry, webhook: Webhook, route: HttpRoute) -> None:
         """Ask `key` and `on` about a request that they have rejected, because new code may accept it."""
-        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
-        selection = select(self._core, choose)
+        selection = self._select(webhook, route)
         name = selection.get("name", "")
         target = target_of(self._core.plugins, route, name) if name else 0
         successor = replace(entry, target=target, name=name, reference=selection["key"])

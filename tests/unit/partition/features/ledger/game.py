@@ -29,13 +29,14 @@ DAY_S = 86_400
 
 
 class Shop:
-    """`products`, `player_field`, `is_till_open` and `has_moderation` stand for versions of the code."""
+    """The first attributes stand for versions of the code."""
 
     def __init__(self, partitions: int = 3, **options: Any) -> None:
         self.products = {"gold"}
         self.player_field = "player"
         self.is_till_open = True
         self.has_moderation = True
+        self.key_suffix = ""
         self.job_ids: list[str] = []
         self.world = TestWorld([self.plugin()], partitions=partitions, secrets={"PAY": SECRET}, **options)
         self.cluster = self.world._cluster
@@ -61,7 +62,8 @@ class Shop:
             return request.json()
 
         def key(request: HttpRequest) -> str:
-            return signed(request)["id"]
+            body = signed(request)
+            return body["id"] + body.get(self.key_suffix, "")
 
         def player(request: HttpRequest) -> str:
             return request.json()[self.player_field]

@@ -230,3 +230,21 @@ def test_an_export_has_the_players_own_payments() -> None:
     assert [(each["reference"], each["state"]) for each in payments] == [("p1", "applied"), ("p3", "failed")]
     shop.on_user(EraseUser, "annabel")
     assert "payments" not in shop.world.login("annabel").call("game.export")
+
+
+@pytest.mark.parametrize("first", ["paid", "none"])
+@pytest.mark.parametrize("provider_is_first", [False, True])
+def test_a_retry_and_a_resend_count_once_after_the_key_has_changed(
+    first: str, provider_is_first: bool
+) -> None:
+    shop = Shop()
+    if first == "paid":  # the second request is then listed for its other content
+        shop.pay("p1")
+    shop.pay("p1", product="refund", event="refunded")
+    shop.products.add("refund")
+    shop.key_suffix = "event"
+    if provider_is_first:
+        shop.pay("p1", product="refund", event="refunded")
+    shop.on_parked(RetryCall)
+    shop.pay("p1", product="refund", event="refunded")
+    assert len(shop.orders()) == 1 + (first == "paid") and not shop.world.parked
