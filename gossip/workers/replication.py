@@ -219,6 +219,9 @@ class Replication:
                 self.host.request_barrier(group, protocol.Grant(message.grant), message.token, now)
             case Drained():
                 self.host.drained(group, protocol.Grant(message.grant), now)
+                worker.drained_grant = message.grant
+                if worker.is_stopping:
+                    self.exited(worker.pid, now)
             case Archived():
                 self.host.archived(group, message.op, now)
 

@@ -59,6 +59,10 @@ class WorkerProcess(Struct):
     attach: Attach
     record: WorkerRecord
     """Built from its last report. `WorkerProcesses.records` completes it for publication."""
+    is_stopping: bool = False
+    """Whether the supervisor has asked it to exit."""
+    drained_grant: int = 0
+    """The last grant under which it has reported that everything is committed."""
     reports: int = 0
     state_bytes: int = 0
     attempt: int = 0
@@ -182,13 +186,21 @@ class WorkerProcesses:
         return exited
 
     def down(self, processes: Iterable[ProcessRecord]) -> list[int]:
-        """The pids of attached workers that have exited according to the supervisor."""
+        """The pids of attached workers that have exited according to the supervisor, or are about to.
+
+        A primary stays until it has committed its last changes, which the archive would otherwise lack.
+        """
         rows = {row.name: row for row in processes if row.role == "worker" and row.node == self._node}
         pids = []
         for group, worker in self.attached.items():
             row, waiting = rows.get(worker_name(self._node, group)), self.waiting.get(group)
+            if row is None:
+                continue
+            worker.is_stopping = row.state in DOWN and row.pid == worker.pid
+            if worker.is_stopping and worker.grant and worker.grant != worker.drained_grant:
+                continue
             # the supervisor starts a process only after the one before it has exited
-            if row and (row.state in DOWN or (waiting and waiting.pid == row.pid)):
+            if row.state in DOWN or (waiting and waiting.pid == row.pid):
                 pids.append(worker.pid)
         return pids
 

@@ -17,6 +17,23 @@ from tests.support.restored_game import BACKUPS, PLAYERS, PLUGIN, Game
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
+SLOW_TICKS = """
+import time
+
+@plugin.kind("counter")
+class Counter(Object):
+    ticks: int = 0
+
+@plugin.internal(create=True)
+def count(ctx, me: Counter):
+    me.ticks += 1
+    time.sleep(0.05)  # so that the gossip process learns of a stop before this worker does
+
+@plugin.every(hz=20)
+def tick(ctx):
+    ctx.call(ctx.objects.named(Counter, "ticks"), count)
+"""
+
 
 @pytest.fixture
 def game(request: pytest.FixtureRequest) -> Iterator[Game]:
@@ -123,6 +140,16 @@ def test_a_game_whose_last_changes_are_only_in_its_logs_needs_consent(game: Game
     assert refused.returncode == 1 and "--allow-harm" in refused.stderr
     assert "before-restore." in game.run(*words, "--allow-harm")
     assert game.earn() == 5
+
+
+@pytest.mark.parametrize("game", [3], indirect=True)
+def test_a_primary_that_is_slow_to_stop_still_commits_and_archives_everything(game: Game) -> None:
+    game.code.write_text(PLUGIN + SLOW_TICKS)
+    game.run("up", "--detach")
+    game.back_up_at_5_and_reach_7()
+    game.run("down")
+    assert not any("Submit: its sender" in log.read_text() for log in game.state.glob("log/g-*.log"))
+    assert "before its last changes" not in game.run("restore", "--from", game.backup, "--dry-run")
 
 
 def test_a_restore_gives_up_if_the_database_lacks_a_ledger_entry(game: Game, postgres: str) -> None:

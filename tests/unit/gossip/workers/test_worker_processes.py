@@ -117,6 +117,16 @@ def test_the_supervisor_reports_that_a_worker_is_down(node: Node, state: str) ->
     assert node.down([process(0, state)]) == [100]
 
 
+def test_a_stopping_primary_stays_until_it_has_drained(node: Node) -> None:
+    node.attach(0, 100)
+    assert node.down([process(100, "stopped")]) == [100]
+    worker = node.attached[0]
+    worker.grant = 7
+    assert node.down([process(100, "stopped")]) == [] and worker.is_stopping
+    worker.drained_grant = 7
+    assert node.down([process(100, "stopped")]) == [100]
+
+
 def test_the_supervisor_starts_a_process_only_after_the_one_before_has_exited(node: Node) -> None:
     node.attach(0, 100)
     assert node.down([process(200, "starting")]) == [], "200 has not attached: the report may be an old one"
