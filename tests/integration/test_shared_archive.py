@@ -17,7 +17,7 @@ from connserver.storage.connection import Bounds, connect
 from connserver.storage.embedded import DATA_FOLDER, embedded_dsn
 from tests.failures.database import Database
 from tests.support.cluster import PATIENT, new_cluster, wait_for
-from tests.support.counting import alerts, play, succeed
+from tests.support.counting import alerts, groups, play, succeed
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -165,6 +165,7 @@ def test_empty_machines_adopt_the_splits_that_one_of_them_restores(machines):
         machine.start()
     assert play(first.up("--from", str(first.folder / "game.backup"))) == {3}
     wait_for("all processes", first.in_full)
+    wait_for("all replicas", lambda: all(each.ready for group in groups(first) for each in group.members))
     assert len(others[0].status()["groups"]) == 2
     first.kill()
     assert play(others[0]) == {4}
