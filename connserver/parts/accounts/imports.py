@@ -103,5 +103,10 @@ class ImportingCredentials(Credentials):
         record.browsers = []
         self._records.record_access(ctx, record)
         if fill:  # a restore brings the account back, which must not be empty
-            ctx.record("access", f"{self.name} import", fill, **arguments)
+            ctx.record("access", f"{self.name} import", self._restore_import, fill=fill, arguments=arguments)
         return {"user": me.named}
+
+    @part.internal("restore-import")
+    def _restore_import(self, ctx: Context, me: Object, fill: str, arguments: dict[str, Any]) -> None:
+        # Not awaited, or a refused later step, such as a taken display name, would have the entry run again.
+        ctx.call(me, fill, **arguments)

@@ -23,7 +23,11 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
     """Raise TypeError, with advice, if the field cannot be shared as declared."""
     type_ = read_annotation(annotation)
     if not in_room:
-        for name in ("fast", "owner", "roles", "deadline", "rewind_s"):
+        if shared.deadline:
+            raise TypeError(
+                "`deadline` is for fields of a RoomObject; a room with a long `kept_s` can last weeks"
+            )
+        for name in ("fast", "owner", "roles", "rewind_s"):
             if getattr(shared, name):
                 raise TypeError(
                     f"`{name}` is for fields of a RoomObject: every client that sees a user object, a state "

@@ -100,3 +100,31 @@ def test_a_restore_repeats_an_import_with_its_data_or_not_at_all(leave_out):
     user = enter(world, "phone", "plum")["user"]
     assert world.fields(world.guest("phone", user=user))["gold"] == (90 if leave_out else 80)
     assert not world.parked
+
+
+def test_a_repeated_import_whose_last_step_is_refused_fills_its_player_once():
+    naming = """
+    return ctx.call(me, take_name)
+
+@plugin.internal
+def take_name(ctx, me: Player):
+    if taken:
+        raise Refused("taken")
+
+taken = []
+"""
+    names = {}
+    exec(HEAD + python_blocks("players.md")[4].rstrip() + naming, names)
+    world = TestWorld([names["plugin"]])
+    importer = world.guest("script", roles=["importer"])
+    backup = world.backup()
+    user = importer.call("old.import", name="ann", old_hash=BCRYPT.hash("plum"), gold=80)["user"]
+    names["taken"].append("ann")
+    world.restore(backup)
+    assert enter(world, "phone", "plum")["user"] == user
+    ann = world.guest("phone", user=user)
+    assert world.fields(ann)["gold"] == 80
+    world.put(ann, gold=95)
+    world.use([names["plugin"]])
+    world.advance(5)
+    assert world.fields(ann)["gold"] == 95
