@@ -18,6 +18,7 @@ from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.capacity import primaries_in_turn
 from connserver.cluster.messages import OperationRecord
+from connserver.config.groups import current_group_count
 from connserver.errors import ClusterError
 from connserver.protocol.ids import split_base_op
 from connserver.supervisor.interface.task_file import is_task_running
@@ -88,7 +89,8 @@ def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:
             # Hosts must choose the same node, even if one does not know of the last groups yet.
             primaries = primaries_in_turn([route.replicas for route in routes])
             started = [_try_start_group(admin, route, primaries[route.group], alive) for route in routes]
-            return all(started)
+            # The nodes learn of the groups from splits only once a worker has loaded the first group.
+            return all(started) and len(routes) >= current_group_count(config)
     except ClusterError:
         return False  # the nodes are starting or stopping
 
