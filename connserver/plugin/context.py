@@ -110,6 +110,9 @@ class Context(ABC):
     def random(self) -> Random:
         """A random number generator. In tests it is seeded, so every run gets the same sequence.
 
+        It is Python's Mersenne Twister, which players can predict from enough of its output. Where that
+        matters, as for cards with stakes, use `secrets.SystemRandom`.
+
         A payment has a seed of its own, so that it draws the same numbers when a restore repeats it.
         """
 

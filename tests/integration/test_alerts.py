@@ -272,6 +272,7 @@ def test_unresponsive_processes_raise_alerts_until_they_resume(
 def test_a_worker_that_exceeds_its_limit_at_the_start_stays_down_and_says_why(
     cluster: Cluster, place: Path
 ) -> None:
+    wait_for("all processes", cluster.in_full, 20)  # a deposed primary may still be restarting
     name = backup(cluster, 0)
     text = (
         f"{name} on {name[2:4]} is down: ran out of memory: group 0 needs more than the worker's limit of 256"

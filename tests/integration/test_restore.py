@@ -90,17 +90,6 @@ def test_a_game_keeps_the_groups_of_its_splits(game: Game) -> None:
     assert len(game.cluster.status()["groups"]) == 3
 
 
-@pytest.mark.parametrize("game", [3], indirect=True)
-def test_the_groups_of_splits_start_although_the_first_one_loads_slowly(game: Game) -> None:
-    game.code.write_text(f"{PLUGIN}import time\ntime.sleep(1)\n")
-    game.run("up", "--detach")
-    game.back_up_at_5_and_reach_7()
-    game.run("group", "grow", "3", "--yes")
-    for _ in range(2):
-        assert "Still waiting" not in game.run("restore", "--from", game.backup, "--yes")
-        assert game.earn() == 5
-
-
 def test_a_killed_restore_leaves_either_the_present_or_the_restored_data(game: Game) -> None:
     game.cluster.up()
     game.back_up_at_5_and_reach_7()

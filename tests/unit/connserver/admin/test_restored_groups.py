@@ -29,3 +29,13 @@ def test_split_groups_begin_on_different_nodes(monkeypatch):
     first_start._try_start_groups(Mock(), Mock())
     requests = [each.args[0] for each in call.call_args_list]
     assert [each.node for each in requests if isinstance(each, BeginEra)] == [*NODES, "n1"]
+
+
+@pytest.mark.parametrize(("known", "is_done"), [(1, False), (3, True)])
+def test_the_start_ends_only_when_the_nodes_know_the_groups_of_splits(monkeypatch, known, is_done):
+    admin = MagicMock()
+    reply = Mock(nodes=cluster_status().nodes, routes=[*map(route, range(known))], base=22, status="normal")
+    admin.return_value.__enter__.return_value.call.return_value = reply
+    monkeypatch.setattr(first_start, "Admin", admin)
+    monkeypatch.setattr(first_start, "current_group_count", lambda config: 3)
+    assert first_start._try_start_groups(Mock(), Mock()) == is_done
