@@ -28,6 +28,8 @@ class AccountRecord(Object):
     player: str
     name: str = ""
     """Set before the name is claimed, so that a deletion in between releases it."""
+    is_claiming_name: bool = False
+    """Whether `name` may still turn out to be taken."""
     identities: list[str] = []
     """The names of the player's `LinkedIdentity` objects, oldest first."""
     browsers: list[str] = []

@@ -100,7 +100,9 @@ class PasswordSignIn(Part):
         self, ctx: Context, me: Object, name: str, *, proof: bytes, scheme: str, device: str
     ) -> Reply:
         self._require_unregistered(ctx, me)  # another tab may have registered first
-        self._records.ensure(ctx, me).name = name
+        record = self._records.ensure(ctx, me)
+        record.name = name
+        record.is_claiming_name = True
         return ctx.call(
             self._credentials.account(ctx, name),
             self._credentials.take_name,
@@ -117,6 +119,7 @@ class PasswordSignIn(Part):
         record = self._records.find(ctx, me.named)
         if record is None:
             return result
+        record.is_claiming_name = False
         if result.ok:
             self._records.record_access(ctx, record)
         elif name in ("", record.name):  # the claim has failed, so the player is unregistered again

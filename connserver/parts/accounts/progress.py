@@ -20,7 +20,8 @@ def new_guest_claims(ctx: Context, user: str) -> dict[str, float]:
 
 def may_lose_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
     """Whether the player may have achieved something, and has no credentials with which to come back."""
-    if record.name or record.identities:
+    is_registered = bool(record.name) and not record.is_claiming_name
+    if is_registered or record.identities:
         return False
     return may_have_progress(ctx, me, record)
 

@@ -9,6 +9,7 @@ import pytest
 from connserver import parts
 from connserver.parts.accounts.identities import MAX_IDENTITIES
 from connserver.parts.accounts.kinds import has_device
+from connserver.testing import FakeSignIn
 from partition.testing import TestWorld
 from tests.support.accounts import PASSWORD, ask, can_open, enter, in_flight, open_as, outcome, register
 from tests.unit.connserver.parts.accounts.game import ISSUER, SHORT_ISSUER, connect, new_game, provider, token
@@ -141,3 +142,18 @@ def test_a_crash_at_any_commit_links_once(world: TestWorld, gateway: bool) -> No
             (record,) = world.all("account-record").values()
             assert outcome(replies[-1]) == ann.user and has_device(record["browsers"], client.user), step
             assert (record["identities"], record["linking"]) == ([f"{ISSUER} 1"], [])
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_registration_that_fails_meanwhile_does_not_skip_the_question_about_progress(seed: int) -> None:
+    steam = FakeSignIn("steam")
+    world = TestWorld([new_game(providers=[steam])], fakes=[steam], seed=seed, groups=3, delay_s=0.1)
+    guest, owner = world.guest("guest"), world.guest("owner")
+    world.together(lambda: guest.call("game.earn"))
+    world.together(lambda: owner.call("account.connect", provider="steam", token=steam.token("1")))
+    world.together(lambda: owner.call("account.register", name="anna", password=PASSWORD))
+    connected, registered = world.together(
+        lambda: guest.call("account.connect", provider="steam", token=steam.token("1")),
+        lambda: guest.call("account.register", name="anna", password=NEW),
+    )
+    assert (connected["code"], registered["code"]) == ("has_progress", "taken")
