@@ -437,6 +437,10 @@ class Context(ABC):
         """For built-in parts: whether a payment or other failed work has yet to reach a local user."""
         return False
 
+    def _is_restoring(self) -> bool:
+        """For built-in parts: whether a restore's ledger is still being applied."""
+        return False
+
     def _is_private(self, room: Object) -> bool:
         """For built-in parts: whether a room of this partition is private."""
         return False

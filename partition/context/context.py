@@ -584,6 +584,9 @@ class RunContext(Context):
     def _is_owed(self, user: Object) -> bool:
         return self._environment.people.is_owed(user.oid)
 
+    def _is_restoring(self) -> bool:
+        return self._environment.people.is_restoring()
+
     def _is_private(self, room: Object) -> bool:
         return self._environment.people.is_private(room.named)
 

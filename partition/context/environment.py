@@ -47,6 +47,9 @@ class People(Protocol):
     def is_owed(self, user: int) -> bool:
         """Whether a payment or other failed work has yet to reach this user."""
 
+    def is_restoring(self) -> bool:
+        """Whether a restore's ledger is still being applied."""
+
     def payments(self, user: int) -> list[Message]:
         """The payments and refunds of this user that the ledger has, the oldest first."""
 
@@ -188,6 +191,10 @@ class Nobody:
         return False
 
     def is_owed(self, user: int) -> bool:
+        """Always false."""
+        return False
+
+    def is_restoring(self) -> bool:
         """Always false."""
         return False
 

@@ -17,6 +17,7 @@ from connserver.plugin.providers import is_dev
 
 POLL_S: Final = 600.0
 MIN_POLL_S: Final = 30.0
+REPLAY_WAIT_S: Final = 1.0
 OVERLAP_S: Final = 3600.0
 """Each poll reads this much of the previous ones again. A poll that takes longer counts as lost."""
 FAILURES_BEFORE_ALERT: Final = 6
@@ -113,6 +114,9 @@ class RefundFeeds(part.Part):
         """Begin a poll. The timer with an `outage` stays parked, and alerts, until a poll succeeds."""
         if outage is not None:
             raise RuntimeError(f"the reports of {me.store} cannot be read; polling continues: {outage}")
+        if ctx._is_restoring():  # a refund that overtook its repeated purchase would change that delivery
+            self._schedule(ctx, me, ctx.now + REPLAY_WAIT_S)
+            return
         me.due = ctx.now
         # A gap without failures means that the cluster was down, or has started from a backup.
         may_be_restored = ctx.now - me.read_until > OVERLAP_S and not me.failures

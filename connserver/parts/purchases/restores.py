@@ -101,7 +101,9 @@ class Restores(part.Part):
 
     @part.internal("restore-refund")
     def _restore_refund(self, ctx: Context, me: Object, store: str, refund: Refund) -> None:
-        self._fulfillment.owners.report(ctx, store, refund)
+        owners = self._fulfillment.owners
+        owners.report(ctx, store, refund)
+        owners.feeds.watch(ctx, store, is_sandbox=False, at_once=True)  # only the store knows of a reversal
 
 
 def _reference(record: PurchaseRecord) -> str:

@@ -59,6 +59,10 @@ class People:
         has_open_payment = any(entry.is_payment for entry in self._ledger.open_entries_of(user))
         return has_open_payment or bool(self._retries.of_target(user))
 
+    def is_restoring(self) -> bool:
+        """Whether a restore's ledger is still being applied."""
+        return self._ledger.is_replaying
+
     def payments(self, user: int) -> list[Message]:
         """The payments and refunds of a user of this group, without those of an erased namesake."""
         entries = [entry for _, entry in self._ledger.entries_of(user) if entry.is_about_user]

@@ -80,7 +80,8 @@ def test_a_change_through_a_kept_object_is_noticed_at_the_next_call() -> None:
 
 def test_a_change_through_a_kept_list_is_noticed_at_the_next_call() -> None:
     quarry = Quarry()
-    gold = quarry.world.fields(quarry.view.entities("rock")[0]["id"])["veins"]["gold"]
+    rock = quarry.world._stored_id(quarry.view.entities("rock")[0]["id"])
+    gold = quarry.world._cluster.store(rock).live(rock).veins["gold"]
     quarry.craft(3)
     gold.append(1)
     with pytest.raises(AssertionError, match="changed outside a callback: veins"):

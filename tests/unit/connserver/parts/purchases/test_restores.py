@@ -79,3 +79,16 @@ def test_an_unlock_stays_with_its_last_holder(game: Game, seed: int) -> None:
             game.world.restore(random.choice(backups))
             game.world.advance(10)
             assert holdings() == expected and not game.world.parked
+
+
+def test_a_poll_does_not_overtake_the_purchase_that_it_refunds_in_part(game: Game) -> None:
+    game.bought()  # so that the restored game polls the store
+    backup = game.world.backup()
+    receipts = [game.bought(3) for _ in range(4)]
+    for receipt in receipts:
+        game.google.refund(receipt, 1)
+    game.world.advance(2 * POLL_S)
+    assert game.field() == 900
+    game.world.restore(backup)
+    game.world.advance(POLL_S)
+    assert game.field() == 900 and not game.world.parked
