@@ -69,9 +69,10 @@ class Rounds(RoomObject):
                 raise TypeError(
                     f"{cls.__name__}.{hook} must call super().{hook}({arguments}), because of Rounds"
                 )
-        if "on_watch" in vars(cls) and has_hook(cls, "on_watch"):
+        if has_hook(cls, "on_watch"):
             # Defining `on_watch` in this class instead would open every subclass to spectators.
-            setattr(cls, "on_watch", _refusing_removed(cls.on_watch))  # noqa: B010
+            on_watch = cls.on_watch if "on_watch" in vars(cls) else _inherited_on_watch(cls)
+            setattr(cls, "on_watch", _refusing_removed(on_watch))  # noqa: B010
 
     # --- for the game ---
 
@@ -188,6 +189,16 @@ def _begin_or_refuse(room: Rounds, ctx: Context) -> None:
         ctx.room().start()
         # `on_start` is a separate transaction. If it fails, the members can get ready again.
         room.ready = dict.fromkeys(room.ready, False)
+
+
+def _inherited_on_watch(cls: type[Rounds]) -> Callable[..., None]:
+    """The hook is looked up at each call, because a subclass can put another base class before its owner."""
+
+    @wraps(cls.on_watch)
+    def inherited(room: Rounds, /, *arguments: Any, **fields: Any) -> None:
+        return super(cls, room).on_watch(*arguments, **fields)
+
+    return inherited
 
 
 def _refusing_removed(on_watch: Callable[..., None]) -> Callable[..., None]:

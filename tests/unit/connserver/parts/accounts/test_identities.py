@@ -144,7 +144,7 @@ def test_a_crash_at_any_commit_links_once(world: TestWorld, gateway: bool) -> No
             assert (record["identities"], record["linking"]) == ([f"{ISSUER} 1"], [])
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(20))
 def test_a_registration_that_fails_meanwhile_does_not_skip_the_question_about_progress(seed: int) -> None:
     steam = FakeSignIn("steam")
     world = TestWorld([new_game(providers=[steam])], fakes=[steam], seed=seed, groups=3, delay_s=0.1)
