@@ -67,6 +67,10 @@ from gateway.worker_links import WorkerLinks
 DRAIN_PER_TURN: Final = 512
 """Clients told to reconnect in one event loop iteration."""
 
+LINGER_S: Final = 0.5
+"""How long a stopping gateway waits for clients to close their side. Browsers leave idle connections open,
+and the deadlines of rooms keep running until the workers stop too."""
+
 SETTLE_S: Final = 0.5
 """After the last client has left, workers have this long to acknowledge that the connections are gone."""
 
@@ -442,6 +446,9 @@ class Gateway:
             ("connserver_gateway_internal_errors_total", (), counts.failed),
         ]
 
+    def _has_sent_all(self) -> bool:
+        return all(client.has_sent_all for client in self.clients.values())
+
     async def drain(self) -> None:
         """Answer received messages, tell every client to reconnect, and wait until the clients have left and
         the workers have acknowledged that.
@@ -449,7 +456,10 @@ class Gateway:
         self._draining = True
         deadline = self.loop.time() + self._drain_s
         self._drain_clients(list(self.clients.values()), STOPPING)
-        while self.clients and self.loop.time() < deadline:
+        while not self._has_sent_all() and self.loop.time() < deadline:
+            await asyncio.sleep(0.01)
+        left_by = min(deadline, self.loop.time() + LINGER_S)
+        while self.clients and self.loop.time() < left_by:
             await asyncio.sleep(0.01)
         for client in list(self.clients.values()):
             client.abort()

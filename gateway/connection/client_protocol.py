@@ -499,6 +499,12 @@ class ClientProtocol(asyncio.Protocol):
         except Exception:
             self.failed("a client that must connect again")
 
+    @property
+    def has_sent_all(self) -> bool:
+        """Whether the connection is closed here, and the kernel has its last bytes."""
+        is_closed = self.machine.is_closed and self._deferred_close is None
+        return is_closed and not self._transport.get_write_buffer_size()
+
     def abort(self) -> None:
         """Close the connection immediately, and discard unsent data."""
         self._transport.abort()
