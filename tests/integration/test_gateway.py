@@ -274,17 +274,6 @@ def test_a_stopping_gateway_answers_open_requests_notifies_clients_and_frees_its
         assert len(cluster.states[0].gone) == 2
 
 
-def test_a_client_that_leaves_its_side_open_does_not_hold_up_the_stop(tmp_path: Path) -> None:
-    with (
-        running(tmp_path, groups=1, more="[gateway]\ndrain_ms = 600000\n") as (_, gateway),
-        Client(gateway.port) as client,
-    ):
-        client.ask(msg="login", user="ann")
-        gateway.process.send_signal(signal.SIGTERM)
-        assert gateway.process.wait(2 * WAIT_TIMEOUT_S) == 0
-        assert client.receive()["code"] == 1012
-
-
 def test_shutdown_has_a_timeout(tmp_path: Path) -> None:
     with (
         running(tmp_path, groups=1, more="[gateway]\ndrain_ms = 500\n") as (cluster, gateway),

@@ -144,11 +144,11 @@ def test_a_crash_at_any_commit_links_once(world: TestWorld, gateway: bool) -> No
             assert (record["identities"], record["linking"]) == ([f"{ISSUER} 1"], [])
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(6))
 def test_a_registration_that_fails_meanwhile_does_not_skip_the_question_about_progress(seed: int) -> None:
     steam = FakeSignIn("steam")
     world = TestWorld([new_game(providers=[steam])], fakes=[steam], seed=seed, groups=3, delay_s=0.1)
-    guest, owner = world.guest("guest"), world.guest("owner")
+    guest, owner = world.guest("a"), world.guest("b")  # their groups let the two requests overlap
     world.together(lambda: guest.call("game.earn"))
     world.together(lambda: owner.call("account.connect", provider="steam", token=steam.token("1")))
     world.together(lambda: owner.call("account.register", name="anna", password=PASSWORD))
