@@ -705,6 +705,9 @@ class Bot(ABC):
     Each method takes effect exactly once, after the handler succeeds, and does nothing if the bot does not
     exist or is not in the room. Bots trigger no presence handlers and receive no `ctx.tell` events.
 
+    A bot's name is a login name. If your own site issues login names, keep players from taking those of your
+    bots: the two would be one user, and share a seat in any room that admits both.
+
     Example:
 
         @plugin.method("quiz.begin")

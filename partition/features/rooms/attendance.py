@@ -69,7 +69,8 @@ class Attendance:
         room = self._rooms.get(name)
         members = [room.member(user) for user in room.users] if room is not None else []
         if self._joining is not None and self._joining[0] == name:
-            members.append(self._joining[1])
+            newcomer = self._joining[1]
+            members = [member for member in members if member.user != newcomer.user] + [newcomer]
         return sorted(members, key=lambda member: (member.name, member.user))
 
     def spectators(self, name: str) -> list[Member]:

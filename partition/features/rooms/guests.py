@@ -31,7 +31,18 @@ class Guests:
     def invite(self, name: str, user: int) -> None:
         """Let a user's clients join and watch a room, if it is private."""
         room = self._rooms.get(name)
-        if room is not None and room.privacy and user not in room.guests:
+        if room is not None and room.privacy:
+            self._add(room, user)
+
+    def on_arrival(self, room: Room, join: Join) -> None:
+        """Let a user whom a plugin has added come back. Call this before the session is added."""
+        if not join.is_bot:
+            self.invite(room.name, join.user)
+        elif room.has_player(join.user) or join.user in room.former:
+            self._add(room, join.user)  # the bot stands in for the player of its name
+
+    def _add(self, room: Room, user: int) -> None:
+        if user not in room.guests:
             room.guests = [*room.guests, user][-MAX_GUESTS:]
             self._rooms.write(room)
 
@@ -41,7 +52,7 @@ class Guests:
             return
         room.privacy = effect.privacy
         # Client libraries join again by name when their session has expired.
-        present = [viewer.user for viewer in room.viewers.values()]
+        present = [viewer.user for viewer in room.viewers.values() if not viewer.is_bot]
         room.guests = list(dict.fromkeys([*room.guests, *room.former, *present]))[-MAX_GUESTS:]
         self._rooms.write(room)
 
@@ -53,7 +64,7 @@ class Guests:
             return None  # the room's rules send matchmaking on to the next room
         if room is None:
             return ClientError("refused", f"there is no room {join.room}", code=CLOSED)
-        if join.user in room.users or join.user in room.guests:
+        if room.has_player(join.user) or join.user in room.guests:
             return None
         return ClientError("refused", f"{room.name} is private: enter its code first", code="private")
 

@@ -298,10 +298,10 @@ class Joins:
         was_online = room.is_online(join.user)
         former_profile = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)
+        self._guests.on_arrival(room, join)
         viewer = self._rooms.add(
             room, replace(self._viewer(room, former, join, outcome, watches), watches=watches)
         )
-        self._guests.invite(room.name, join.user)  # a user whom a plugin has added may come back
         self._welcome(room, join, viewer, former)
         if watches:
             self._outcomes.apply_effects(outcome, join.caller)
@@ -448,7 +448,10 @@ class Joins:
 
 def _is_member(room: Room, join: Join) -> bool:
     """Whether the user is already in the room, and the room matches its search."""
-    return join.user in room.users and join.search in (0, room.search)
+    if join.user not in room.users or join.search not in (0, room.search):
+        return False
+    # A player who merely has the name of a bot has not been admitted.
+    return join.is_bot or room.has_player(join.user) or join.user in room.guests
 
 
 def _is_final(room: Room | None, join: Join, error: ClientError) -> bool:

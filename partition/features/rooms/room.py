@@ -83,6 +83,11 @@ class Viewer(Struct):
     history: int = 0
     """How many past events it has joined with, so the join itself came after `since + history`."""
 
+    @property
+    def is_bot(self) -> bool:
+        """Whether the session belongs to a plugin."""
+        return BOT_ROLE in self.roles
+
 
 class Room(Struct):
     """A room.
@@ -128,7 +133,7 @@ class Room(Struct):
     privacy: int = 0
     """A `Privacy`."""
     guests: list[int] = field(default_factory=list)
-    """Users whose clients may join this private room, oldest first."""
+    """Users whose clients may join this private room, or return to a bot's seat; oldest first."""
     expected: list[tuple[int, float]] = field(default_factory=list)
     """Seats reserved for members' parties: (user, expiry time)."""
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
@@ -230,6 +235,10 @@ class Room(Struct):
     def is_online(self, user: int) -> bool:
         """Whether a member has a session here that is not lost."""
         return any(not viewer.lost for viewer in self.users.get(user, {}).values())
+
+    def has_player(self, user: int) -> bool:
+        """Whether a member has a session here that is not a bot's."""
+        return any(not viewer.is_bot for viewer in self.users.get(user, {}).values())
 
     def lost_users(self) -> list[int]:
         """The members without a connection."""

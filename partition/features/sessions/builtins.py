@@ -222,12 +222,16 @@ def _check_room_join(
     if is_plain and "chunks" in fields:  # libraries send this only to join a world
         worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
         raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
-    may_enter = _is_open(services, room) or room in session.rooms
-    if not may_enter:
+    if not _is_open(services, room) and not _is_inside(services, session, room):
         why = UNDECLARED if is_plain else ""
         raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
     if is_plain:
         _refuse_unknown(fields)
+
+
+def _is_inside(services: BuiltinServices, session: Session, room: str) -> bool:
+    """Whether the player is in the room with this session or another, such as that of a closed tab."""
+    return any(room in other.rooms for other in services.core.sessions.of_user(session.user) if not other.bot)
 
 
 def _check_room_limits(services: BuiltinServices, session: Session, room: str) -> None:

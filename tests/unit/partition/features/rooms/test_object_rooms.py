@@ -687,3 +687,5 @@ def test_clients_cannot_join_by_themselves_if_only_plugins_let_users_in() -> Non
         assert eve.call("club.ring", room=room)["error"] == "forbidden"
     assert eve.events() == []
     assert ann.join("club:red") == "club:red", "the client can take over what the plugin did"
+    world.drop(ann)
+    assert world.login("ann").join("club:red") == "club:red", "a member returns in a new tab"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from connserver import Context, Object, Plugin
+from connserver import Context, Member, Object, Plugin, Refused, RoomObject
 from partition.testing import Client, TestWorld
 
 plugin = Plugin("zoo", version="1.0.0")
@@ -160,3 +160,48 @@ def test_bots_end_when_their_plugin_is_detached(world: TestWorld, ann: Client) -
     with pytest.warns(UserWarning, match="leaves 2 bots without a handler"):
         world.use([])
     assert ann.call("room.who", room="den")["members"] == ["ann"]
+
+
+def card_game(**options: Any) -> Plugin:
+    cards = Plugin("cards", "1", edition=2027)
+
+    @cards.room("table", **options)
+    class Table(RoomObject):
+        def on_join(self, ctx: Context, member: Member) -> None:
+            if member.name == "barred" and not member.is_bot:
+                raise Refused("not you")
+
+    @cards.method("cards.bot")
+    def add_bot(ctx: Context, me: Object, name: str) -> None:
+        ctx.bot(name).join("table:1")
+
+    return cards
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "reason"),
+    [
+        ("barred", {}, "not you"),
+        ("max", {"members": (1, 2)}, "is full"),
+        ("max", {"members": (2, 4), "late": False, "wait_s": 1}, "has started"),
+    ],
+)
+def test_the_name_of_a_bot_admits_no_player(name: str, options: dict[str, Any], reason: str) -> None:
+    world = TestWorld([card_game(**options)])
+    ann = world.login("ann")
+    ann.join("table:1")
+    ann.call("cards.bot", name=name)
+    world.advance(2)
+    assert reason in world.login(name).call("room.join", room="table:1")["reason"]
+
+
+def test_a_player_returns_to_the_seat_that_a_bot_of_their_name_has_kept() -> None:
+    world = TestWorld([card_game(members=(2, 2), late=False)])
+    ann, bob = world.login("ann"), world.login("bob")
+    ann.join("table:1")
+    bob.join("table:1")
+    ann.call("cards.bot", name="bob")
+    bob.call("logout")
+    world.crash_after(1)
+    assert world.login("bob").join("table:1") == "table:1"
+    world.check()
