@@ -173,11 +173,14 @@ class RoomChange:
 class RoomLost:
     """The client could not rejoin the room after logging in again.
 
+    The iteration does not stop here, because a plugin or a later `join` may bring the user back.
+
     Example:
 
         async for event in room.events():
             if isinstance(event, RoomLost):
                 print(event.room, event.error.reason)
+                break
     """
 
     room: str
