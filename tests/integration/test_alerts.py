@@ -167,6 +167,18 @@ def crash(cluster: Cluster, name: str) -> bool:
     return bool(row["state"] == "failed")
 
 
+def kill(cluster: Cluster, name: str) -> bool:
+    """Kill a process. Returns whether it was running."""
+    pid = next(row["pid"] for row in cluster.status()["processes"] if row["name"] == name)
+    if not pid:
+        return False
+    try:
+        os.kill(pid, signal.SIGKILL)
+    except ProcessLookupError:
+        return False
+    return True
+
+
 def backup(cluster: Cluster, group: int) -> str:
     """A worker of this group that is not its primary."""
     status = cluster.status()
@@ -272,15 +284,19 @@ def test_unresponsive_processes_raise_alerts_until_they_resume(
 def test_a_worker_that_exceeds_its_limit_at_the_start_stays_down_and_says_why(
     cluster: Cluster, place: Path
 ) -> None:
-    wait_for("all processes", cluster.in_full, 20)  # a deposed primary may still be restarting
     name = backup(cluster, 0)
     text = (
         f"{name} on {name[2:4]} is down: ran out of memory: group 0 needs more than the worker's limit of 256"
     )
+
+    def has_alert() -> bool:
+        return any(text in row["text"] for row in cluster.status()["alerts"])
+
     (place / "large").touch()
     try:
-        os.kill(cluster.pid(name), signal.SIGKILL)
-        wait_for("the alert", lambda: any(text in row["text"] for row in cluster.status()["alerts"]), 20)
+        # A primary that the previous test has deposed may be restarting already.
+        wait_for("a restart", lambda: has_alert() or kill(cluster, name), 20)
+        wait_for("the alert", has_alert, 20)
     finally:
         (place / "large").unlink()
     assert "event=worker.out_of_memory" in (cluster.log_dir / f"{name}.log").read_text()
