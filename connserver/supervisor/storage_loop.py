@@ -27,7 +27,7 @@ from connserver.runtime.free_space import disk_full_problem
 from connserver.runtime.process import Lifeline, ProcessOptions
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.history_files import MARKER, truncate_history
-from connserver.storage.lock import StateLock
+from connserver.storage.lock import LOCK_FILE, StateLock
 from connserver.storage.replacement import external_dsn
 from connserver.supervisor import disk_watch
 from connserver.util.backoff import Backoff
@@ -117,10 +117,17 @@ class StorageProcess:
 
     async def _launch(self, server: EmbeddedPostgres) -> str:
         await self._run_in_thread(lambda: server.install(self._report_waiting))  # can take minutes
+        self._require_state_directory()
         server.launch(self._lifeline.waiting)
         while server.poll() in (Stage.INITDB, Stage.STARTING):
             await self._pause(POLL_INTERVAL_S)
         return server.wait_ready()
+
+    def _require_state_directory(self) -> None:
+        """The workers of a deleted cluster would fill a new database, which the next cluster refuses."""
+        folder = self._options.locations.cluster_dir
+        if not (folder / LOCK_FILE).exists():
+            raise StorageError(f"{folder} was deleted, so PostgreSQL is not started again")
 
     async def _start(self, server: EmbeddedPostgres) -> None:
         """Start the server, and wait for space if its disk is full."""

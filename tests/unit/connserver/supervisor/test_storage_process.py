@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ import pytest
 from connserver.config import StorageConfig
 from connserver.errors import StorageError
 from connserver.storage.embedded import Stage
+from connserver.storage.lock import StateLock
 from connserver.supervisor import storage_loop
 from connserver.supervisor.storage_loop import Stopped, StorageProcess
 
@@ -83,8 +85,27 @@ def test_a_server_that_may_suspend_is_not_polled() -> None:
     assert watch.done == ["tables"]
 
 
-def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    watch, reports = Watch([True] * 5), list[str]()
+def embedded_in(folder: Path) -> Watch:
+    StateLock(folder).acquire().release()
+    watch = Watch([True] * 5)
+    watch._options.locations = SimpleNamespace(cluster_dir=folder)
+    return watch
+
+
+def test_no_database_is_created_for_a_deleted_state_directory(tmp_path: Path) -> None:
+    watch = embedded_in(tmp_path / "game")
+    shutil.rmtree(tmp_path / "game")
+    (tmp_path / "game/log").mkdir(parents=True)  # the running processes create their folders again
+    server: Any = Server()
+    server.launch = lambda on_progress: pytest.fail("PostgreSQL was started")
+    with pytest.raises(StorageError, match="game was deleted"):
+        asyncio.run(watch._start(server))
+
+
+def test_an_embedded_server_waits_for_space_on_its_disk(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    watch, reports = embedded_in(tmp_path), list[str]()
     monkeypatch.setattr(watch._lifeline, "waiting", reports.append)
     monkeypatch.setattr(storage_loop, "disk_full_problem", lambda folder: "full" if len(reports) == 1 else "")
     server: Any = Server("initdb failed: No space left on device", "exited, and could not say why")
