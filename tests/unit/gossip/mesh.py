@@ -318,6 +318,8 @@ class Mesh:
         """The result of a command that must succeed at once."""
         reply = self.ask(name, command, **arguments)
         assert reply is not None and not reply.error, reply
+        if command == "status":
+            alert_coverage.observe(reply.result)
         return reply.result
 
     def error(self, name: str, command: str, **arguments: Any) -> str:
@@ -352,9 +354,7 @@ class Mesh:
 
     def alerts(self, name: str) -> list[str]:
         """The texts of a node's alerts."""
-        status = self.result(name, "status")
-        alert_coverage.observe(status)
-        return [row["text"] for row in status["alerts"]]
+        return [row["text"] for row in self.result(name, "status")["alerts"]]
 
     def payloads(self, name: str, group: int) -> list[bytes]:
         """The committed payloads in a node's log."""

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec import to_builtins
 
+from connserver.cluster.backup_progress import BackupProgress
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage, HostUsage
 from connserver.cluster.messages import OperationRecord, ProcessRecord, ProcessTable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
@@ -107,6 +108,24 @@ def test_a_hosts_forecast_reaches_status_alerts_and_metrics(mesh: Mesh) -> None:
     assert "process 7 (pg_dump)" in " ".join(mesh.alerts("n1"))
     samples = cluster_samples(mesh.hosts["n2"].machine.admin_answers.cluster, [], [])
     assert ("connserver_disk_left_seconds", ("/data",), 172_800) in samples
+
+
+@pytest.mark.slow
+def test_a_replaced_server_is_an_alert_that_names_both_games(mesh: Mesh) -> None:
+    job = ProcessRecord("n2", "backup", "backup", 1, "ready", 0, "", "")
+
+    def report(replaced_by: str) -> None:
+        usage = HostUsage(backup=BackupProgress(cluster_id="0123abcd", replaced_by=replaced_by))
+        storage = {"state": "ok", "usage": to_builtins(usage)}
+        mesh.local("n2", b"supervisor:1", ProcessTable("host", [job], storage))
+        mesh.run(2.0)
+
+    report("4567cdef")
+    assert names(mesh) == [("server-replaced", "cluster")]
+    (text,) = mesh.alerts("n1")
+    assert "(cluster ID 4567cdef) has replaced" in text and "--cluster-id 0123abcd" in text
+    report("")
+    assert names(mesh) == []
 
 
 def test_a_worker_that_lacks_memory_stays_an_alert_while_it_is_retried(mesh: Mesh) -> None:
