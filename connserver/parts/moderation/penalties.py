@@ -87,6 +87,7 @@ class Penalties(Part):
         speaks_at: float = 0.0  # when the waiting time for new players ends
         waits_since: float = 0.0  # when that time began; 0 if it was not recorded
         judged_at: dict[str, float] = {}  # when each penalty was last imposed or lifted
+        settled_at: dict[str, float] = {}  # the same, but only by a person or by an entry of the ledger
 
         def mentioned_players(self) -> list[str]:
             names = (penalty["by"] for penalty in (self.mute, self.ban) if penalty)
@@ -171,7 +172,9 @@ class Penalties(Part):
             "by": me.named,
             "spare": self._role,
         }
-        return ctx.call(user, self.set_penalty, then=self._try_tombstone, name=name, order=order, **order)
+        return ctx.call(
+            user, self.set_penalty, then=self._try_tombstone, name=name, order=order, sent_at=ctx.now, **order
+        )
 
     @part.internal(JUDGE)
     def set_penalty(
@@ -195,9 +198,16 @@ class Penalties(Part):
         judged_at = conduct.judged_at.get(penalty, 0.0)
         if is_overtaken(ctx, sent_at, judged_at):
             raise Refused("overtaken", f"a later decision about this {penalty} has taken effect")
-        # The time ascends even if the clock was set back, because it orders the verdicts after a restore.
-        now = ctx.now if ctx.now >= judged_at else nextafter(judged_at, inf)
-        conduct.judged_at[penalty] = sent_at or now
+        at = sent_at or ctx.now
+        if at < judged_at:  # the clock was set back, but this time orders the verdicts after a restore
+            at = nextafter(judged_at, inf)
+        conduct.judged_at[penalty] = at
+        # A backup's timers repeat the game's verdicts at a later time, so those settle nothing. Nor does a
+        # moderator's call from release 0.8.0, which has no time of its own.
+        is_by_operator = not spare and by != BY_GAME
+        is_by_moderator = bool(spare)
+        if is_by_operator or (is_by_moderator and sent_at):
+            conduct.settled_at[penalty] = at
         return self._impose(
             ctx=ctx,
             conduct=conduct,
@@ -275,11 +285,14 @@ class Penalties(Part):
     ) -> None:
         conduct = self.ensure_conduct(ctx, me)
         current: Penalty | None = getattr(conduct, penalty)
+        if at < conduct.settled_at.get(penalty, 0.0):
+            return  # it is retried, or was in flight in a backup and is recorded again after the later ones
         is_outdated = at < conduct.judged_at.get(penalty, 0.0)
         if is_outdated and _is_milder(imposed, current):
-            return  # a verdict that was in flight in a backup is recorded again, after the later ones
+            return
         setattr(conduct, penalty, imposed)
         conduct.judged_at[penalty] = at
+        conduct.settled_at[penalty] = at
         if imposed and imposed["by"] != BY_GAME:
             self._close_case(ctx, me.named)
 

@@ -1,9 +1,14 @@
-"""Commands, clocks and timeouts cross a replay, and nobody regains access."""
+"""Commands, clocks and timeouts cross a replay, and the last decision about access counts."""
+
+from unittest.mock import patch
 
 import pytest
 
+from connserver.cluster.admin_api.objects import CallMethod, RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser
 from connserver.errors import Retryable
+from connserver.parts.moderation.penalties import Penalties
+from connserver.protocol.names import JUDGE
 from tests.unit.partition.features.ledger.game import Shop, ban, login
 
 
@@ -46,3 +51,63 @@ def test_a_ban_is_applied_after_many_timeouts() -> None:
     assert len(injected) > 4
     shop.cluster.finish_replay()
     assert login(shop, "bob") == "banned"
+
+
+def restore_with_a_failing_ban(shop: Shop, backup: object) -> None:
+    ensure_conduct = Penalties.ensure_conduct
+    errors = [RuntimeError("the first entry fails")]
+
+    def fail_once(*arguments):
+        if errors:
+            raise errors.pop()
+        return ensure_conduct(*arguments)
+
+    with patch.object(Penalties, "ensure_conduct", fail_once):
+        shop.world.restore(backup)
+    assert [call.kind for call in shop.world.parked] == ["ban"]
+
+
+@pytest.mark.parametrize("is_replayed", [True, False])
+def test_the_retry_of_a_ban_does_not_undo_a_later_pardon(is_replayed: bool) -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    ban(shop, "bob")
+    shop.world.advance(1)
+    if is_replayed:
+        ban(shop, "bob", for_s=0)
+    restore_with_a_failing_ban(shop, backup)
+    if not is_replayed:
+        ban(shop, "bob", for_s=0)
+    shop.on_parked(RetryCall)
+    assert not shop.world.parked
+    assert login(shop, "bob") == "ok"
+
+
+def test_a_short_ban_by_the_restored_game_does_not_displace_a_permanent_one() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    ban(shop, "bob")
+    shop.world.advance(1)
+    restore_with_a_failing_ban(shop, backup)
+    order = {"penalty": "ban", "for_s": 1, "by": "game", "sent_at": shop.cluster.now}
+    shop.on_user(CallMethod, "bob", method=f"game.mod.{JUDGE}", fields=order)
+    shop.on_parked(RetryCall)
+    shop.world.advance(2)
+    assert login(shop, "bob") == "banned"
+
+
+def test_a_ban_that_a_backup_has_in_flight_does_not_undo_a_later_pardon() -> None:
+    shop = Shop()
+    bob = shop.world.login("bob")
+    moderator = shop.world.login("moderator", roles=["moderator"], apart_from=bob)
+    with shop.world.hold(bob.group):
+        moderator.start("mod.ban", name="bob", minutes=60)
+        backup = shop.world.backup()
+    assert login(shop, "bob") == "banned"
+    shop.world.advance(1)
+    ban(shop, "bob", for_s=0)
+    shop.world.advance(1)
+    for _ in range(2):  # the second restore also replays what the first has recorded
+        shop.world.restore(backup)
+        shop.world.advance(5)
+        assert login(shop, "bob") == "ok"
