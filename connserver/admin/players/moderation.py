@@ -19,7 +19,7 @@ from connserver.admin.players.users import login_name_of
 from connserver.admin.roles import MODERATOR, VIEWER
 from connserver.admin.times import iso_time
 from connserver.cluster.admin_api.base import AdminRecord, GameFields, GameValue
-from connserver.errors import FeatureOff, NotFound
+from connserver.errors import OUTCOME_UNKNOWN, FeatureOff, NotFound, OutcomeUnknown, Retryable
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.names import DISMISS, FIND_REMNANT, JUDGE, JUDGE_REMNANT, LIST_REPORTS, TOMBSTONE
 
@@ -127,7 +127,7 @@ def set_penalty(
         "by": by or admin.operator.name or "operator",
     }
     try:
-        replies = [_set_in_part(admin, part, name, order) for part in _moderating_parts(admin, name)]
+        replies = _set_in_all_parts(admin, name, order)
     except NotFound:
         raise NotFound(f"no user has logged in as {name} yet; check the name") from None
     results = [parse_reply(reply, Penalty[float]) for reply in replies]
@@ -135,6 +135,20 @@ def set_penalty(
     had = any(result.had for result in results)
     until = None if last.until is None else iso_time(last.until)
     return Penalty(last.user, last.penalty, until, last.because, last.by, had)
+
+
+def _set_in_all_parts(admin: Admin, user: str, order: GameFields) -> list[GameValue]:
+    first, *others = _moderating_parts(admin, user)
+    replies = [_set_in_part(admin, first, user, order)]
+    for part in others:
+        try:
+            replies.append(_set_in_part(admin, part, user, order))
+        except Retryable as error:  # which would claim that nothing was changed
+            raise OutcomeUnknown(
+                f"{first} has recorded the decision about {user}, but {part} has not ({error}), so "
+                f"{OUTCOME_UNKNOWN}; repeat the command"
+            ) from None
+    return replies
 
 
 def _set_in_part(admin: Admin, part: str, user: str, order: GameFields) -> GameValue:

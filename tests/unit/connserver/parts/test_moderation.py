@@ -10,7 +10,7 @@ from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.admin.players import moderation
 from connserver.admin.players.users import change_roles
 from connserver.auth.player_keys import player_of
-from connserver.errors import ClientError, ClusterError
+from connserver.errors import ClientError, ClusterError, OutcomeUnknown, Retryable
 from connserver.parts import Accounts, Chat, Moderation, Presence, Profiles
 from connserver.parts.moderation import reports as part
 from connserver.protocol.names import FIND_REMNANT
@@ -409,3 +409,19 @@ def test_a_games_own_check_can_shorten_a_long_message() -> None:
     ann = TestWorld([plugin]).login("ann")
     ann.join("chat")
     assert ann.call("chat.say", room="chat", text="long " * 150)["status"] == 0
+
+
+def test_a_ban_that_only_the_first_part_has_recorded_does_not_claim_to_have_changed_nothing() -> None:
+    class Interrupted(WorldAdmin):
+        def answer(self, command: str, arguments: dict[str, Any]) -> Any:
+            if arguments.get("method", "").startswith("game.second."):
+                raise Retryable("group 0 is starting")
+            return super().answer(command, arguments)
+
+    game = Plugin("game", "1.0")
+    Moderation(game, "first")
+    Moderation(game, "second")
+    world = TestWorld([game])
+    world.login("ann")
+    with pytest.raises(OutcomeUnknown, match=r"game\.first has recorded .* game\.second has not \(group 0"):
+        moderation.ban_user(Interrupted(world), "ann")
