@@ -41,6 +41,7 @@ OUTAGES = (
     OUTCOME_UNKNOWN,
     TRY_AGAIN,
     "no reply to",
+    "exited before it answered",
     "while it loaded",
     "was restarted just after",
 )
@@ -72,7 +73,7 @@ class Updates(Feature):
 
     def inherit(self, former: Updates) -> None:
         """A backup can be from the middle of a canary, which `repair` then has to finish."""
-        self.has_steps = former.has_steps
+        self.has_steps |= former.has_steps
 
     def prepare(self) -> None:
         self._write(self.run.players[0], TWINS)
@@ -121,6 +122,8 @@ class Updates(Feature):
             self._deploy(turn.player, FAULTY, turn.pick(("all", "all", "0")))
             self.run.scripts.sleep(0.3)
             self._roll_back(turn.player)
+            if _is_mixed(self._running()):
+                return  # a group has split off just before the command, which has not named it
             self._deploy(turn.player, turn.pick(REPLACEMENTS))
             self.world.coverage["migrations_replaced"] += 1
 
