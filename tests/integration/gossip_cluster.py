@@ -50,14 +50,15 @@ CHILD = """
 import json, sys
 from pathlib import Path
 from connserver.config import Overrides, Locations, load_cluster
-from connserver.runtime.process import ProcessOptions, run
+from connserver.runtime.process import ProcessOptions, run, run_and_exit
 from gossip.daemon import main
 from gossip.alerts.registry import AFTER_S
 AFTER_S.update({"node-stopped": 1.0, "copies-behind": 1.0})  # otherwise tests would wait for minutes
 given = json.loads(sys.argv[1]) | {"lifeline_fd": int(sys.argv[2]), "status_fd": int(sys.argv[3])}
 flags = Overrides(state_dir=Path(given.pop("state")))
 config = load_cluster(Path(given.pop("file")), environ={}, flags=flags)
-sys.exit(run(ProcessOptions(role="gossip", config=config, locations=Locations(config), **given), main))
+options = ProcessOptions(role="gossip", config=config, locations=Locations(config), **given)
+run_and_exit(lambda: run(options, main))
 """
 
 
