@@ -85,7 +85,7 @@ class Observation:
             return
         if used.before is None and not _name_of(used):
             yield Change("", "", "add", 1, "new")
-        before = _fields_of(used.kind, used.before)
+        before = _fields_of(used.kind, used.before and _as_rewritten(used.kind, used.before))
         after = _fields_of(used.kind, used.after)
         server_fields = _server_fields(used.kind.cls)
         for name, value in after.items():
@@ -188,12 +188,18 @@ def _name_of(used: UsedObject) -> str:
 
 
 def _fields_of(kind: Kind, image: Image | None) -> dict[str, Any]:
-    """Return an object's values in its kind's present schema, or the defaults for a new object."""
+    """Return an object's stored values, or the defaults for a new object."""
     if image is None:
         return kind.defaults()
-    if image.schema != kind.schema:  # or its migration would count as a delivery
-        image = image_in_schema(kind, image)
     return kind.defaults() | read_fields(image)
+
+
+def _as_rewritten(kind: Kind, image: Image) -> Image:
+    """Return what a write without changes would store, or else migrations would count as deliveries."""
+    try:
+        return replace(image, data=kind.pack(kind.load(image)))
+    except ValueError:  # it is too large without the step's changes
+        return image_in_schema(kind, image)
 
 
 def _item_differences(field: Field, key: str, before: list[Any], after: list[Any]) -> Iterator[Change]:

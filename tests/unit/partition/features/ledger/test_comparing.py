@@ -3,6 +3,7 @@
 import datetime as dt
 from collections.abc import Callable
 from copy import deepcopy
+from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
@@ -656,6 +657,49 @@ def test_a_migration_does_not_hide_what_a_payment_delivers() -> None:
     world.restore(backup)
     (row,) = world.parked
     assert row.reason.endswith("ann: gold +100")
+
+
+@pytest.mark.parametrize("edit", ["renamed", "added"])
+def test_a_change_of_a_dataclass_is_no_delivery(edit: str) -> None:
+    def shop(edit: str) -> list[Plugin]:
+        plugin = Plugin("game", f"1{edit}")
+
+        @dataclass
+        class Item:
+            if edit == "renamed":
+                power: int = 0
+            else:
+                level: int = 0
+            if edit == "added":
+                weight: int = 3
+
+        @plugin.kind("player", user=True)
+        class Player(Object):
+            gold: int = 0
+            items: dict[str, Item] = {}
+
+        if edit == "renamed":
+            plugin.migrate(Item, renamed={"level": "power"})
+
+        @plugin.method("game.forge")
+        def forge(ctx: Context, me: Player) -> None:
+            me.items["sword"] = Item(7)
+
+        @plugin.http("POST", "/pay", on="ann", key=lambda request: "k")
+        def pay(ctx: Context, me: Player, request: HttpRequest) -> None:
+            me.gold += 100
+
+        return [plugin]
+
+    world = TestWorld(shop(""))
+    ann = world.login("ann")
+    backup = world.backup()
+    ann.call("game.forge")
+    world.use(shop(edit))
+    world.http("POST", "/pay")
+    assert [row.delivered for row in list_entries(operator(world)).entries] == ["ann: gold +100"]
+    world.restore(backup)
+    assert world.fields("user:ann")["gold"] == 100
 
 
 def test_equal_calls_each_have_to_be_repeated() -> None:
