@@ -231,6 +231,8 @@ class Memberships:
         if not joined.inside:
             if session.rooms.get(room) == joined.number:  # unless it has sent another join since
                 self._sessions.leave_room(session, room)
+                if joined.binding != session.binding:
+                    self.resumes.end_refused_watch(session, room)
             error = error_of(joined.error)
             if error is not None and joined.question is None:
                 self._report_unheard(session, error)

@@ -278,6 +278,18 @@ class RoomResumes:
         )
         self._sessions.set_departure(session, departure)
 
+    def end_refused_watch(self, session: Session, room: str) -> None:
+        """Follow a join that was refused on an earlier connection, if that has also ended a watch.
+
+        `_record` has taken that end as sent, because it expected the join to replace the watch.
+        """
+        is_listed = room in _positions_of(session).seen
+        if not (is_watch_room(room) and is_listed and session.binding is not None):
+            return
+        departures = [each for each in session.departures if each.room == room]
+        if departures and departures[-1].sent_to == session.binding:
+            self._send_left(session, room, departures[-1].reason)
+
     def _on_removed(self, removed: Removed) -> None:
         """End a membership, unless the session has joined again since."""
         session = self._sessions.get(removed.session)

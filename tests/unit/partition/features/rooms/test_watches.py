@@ -120,6 +120,22 @@ def test_a_resume_brings_what_was_missed(scene: Scene) -> None:
     scene.check_mirrors(news=["raid"])
 
 
+@pytest.mark.parametrize("is_resume_early", [False, True])
+def test_a_refused_second_join_ends_the_watch_also_across_a_resume(is_resume_early: bool) -> None:
+    refused: set[str] = set()
+    scene = Scene(lambda village, ctx: ctx.user_name not in refused)
+    refused.add(scene.ann.user)
+    with scene.world.hold(scene.bob.group):
+        reply = scene.ann.start("room.join", room=scene.room)
+        scene.world.drop(scene.ann)
+        if is_resume_early:
+            scene.world.resume(scene.ann)
+    if not is_resume_early:
+        scene.world.resume(scene.ann)
+    assert [event for event in heard(scene.ann) if event != "room.gap"] == ["removed"]
+    assert reply()["code"] == "not_allowed"
+
+
 @pytest.mark.parametrize("gateway", [False, True])
 def test_a_crash_at_any_step_loses_and_repeats_nothing(scene: Scene, gateway: bool) -> None:
     def play() -> None:
