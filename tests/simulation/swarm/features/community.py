@@ -11,6 +11,7 @@ from connserver.parts.ranking import boards, ranking
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.features.handlers import Handlers
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.players import Player
 from tests.simulation.swarm.stored import Fields, Stored
@@ -124,6 +125,8 @@ class Community(Feature):
 
     def _check_contacts(self, stored: Stored) -> None:
         online = {player.name for player in self.run.players if player.online}
+        if Handlers.is_in(self.run.plan.steps):
+            online -= self.run.erased  # a list that has failed to forget a player keeps a name that returns
         for contacts in stored.all("contacts-list"):
             for friend in contacts["friends"]:
                 if online >= {contacts["owner"], friend["name"]}:
