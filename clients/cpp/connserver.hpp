@@ -1666,6 +1666,8 @@ struct Call {
   Ms due = 0;           // when to start or resend it
   RoomPtr target;       // the room that a join resolved to, or that a leave applies to
   Value reply;          // a join's reply, held until the room's state arrives
+  /// The rooms whose events have preceded a join's reply. They may have ended since.
+  std::vector<RoomPtr> candidates;
 
   const std::string& room() const { return message["room"].text(); }
   bool is_join() const { return message["msg"].text() == "room.join"; }
@@ -1673,6 +1675,9 @@ struct Call {
   /// Whether the call addresses this room, by its name or by its kind.
   bool covers(const std::string& name) const {
     return name == room() || name.compare(0, room().size() + 1, room() + ":") == 0;
+  }
+  bool may_lead_to(const RoomPtr& room) const {
+    return std::find(candidates.begin(), candidates.end(), room) != candidates.end();
   }
   /// Whether the call must wait for the reply to this earlier join or leave.
   bool waits_for(const Call& earlier) const {
@@ -2297,9 +2302,8 @@ class Client final : public Shared {
     token_wait_.reset();
     over_ = detail::failed(error, reason);
     for (const CallPtr& call : std::exchange(calls_, {})) {
+      release_candidates(call);
       if (call->done) finish(call, over_);
-      // An ended room is no longer in `rooms_`.
-      if (call->target && !call->target->end_reason_.empty()) call->target->notify_left();
     }
     for (const auto& [name, room] : std::exchange(rooms_, {})) {
       room->end(error);
@@ -2412,6 +2416,7 @@ class Client final : public Shared {
       calls_.back()->message = detail::with(detail::with(room->join_, "room", name), "history", HISTORY);
     }
     for (const CallPtr& call : unanswered) {
+      release_candidates(call);
       if (call->sends && !call->is_join()) {
         finish(call, detail::failed("session_expired", reason));
       } else if (call->done) {
@@ -2509,6 +2514,7 @@ class Client final : public Shared {
   }
 
   void finish(const CallPtr& call, Reply reply) {
+    release_candidates(call);
     if (!call->done) {
       const auto entry = rooms_.find(call->room());
       if (entry == rooms_.end() || reply.error.empty()) return;
@@ -2538,7 +2544,6 @@ class Client final : public Shared {
     bool is_parked = reply.code == "parked" && error != "refused";
     reply.may_have_run = call->sends && (is_retryable(error) || is_parked || error == "id_expired");
     finish(call, std::move(reply));
-    if (call->target) complete_joins(call->target);  // an ended room may have waited for this
   }
 
   /// Sends a request that ends with this connection, and is never retried. Its id is a string, so the server
@@ -2615,7 +2620,10 @@ class Client final : public Shared {
     CallPtr leave;
     for (const CallPtr& other : calls_)
       if (other->is_leave() && (other->room() == call->room() || other->target->name == name)) leave = other;
-    RoomPtr target = leave ? leave->target : call->target;
+    RoomPtr target = call->target;
+    for (const RoomPtr& candidate : call->candidates)
+      if (candidate->name == name) target = candidate;
+    if (leave) target = leave->target;
     if (!target || target->name != name) target = room(name);
     if (leave && target->end_reason_.empty()) {  // the kind was left before matchmaking chose this room
       target->end("left");
@@ -2634,7 +2642,13 @@ class Client final : public Shared {
     } else if (target->end_reason_.empty()) {
       target->joined(call->message, reply, call->sends == 1);
     }
+    release_candidates(call);
     complete_joins(target);
+  }
+
+  /// Reports the ends of rooms that have waited for this join's reply.
+  void release_candidates(const CallPtr& call) {
+    for (const RoomPtr& candidate : std::exchange(call->candidates, {})) complete_joins(candidate);
   }
 
   /// Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins
@@ -2675,7 +2689,7 @@ class Client final : public Shared {
     const RoomPtr target = room(name);
     target->received(message, history);
     for (const CallPtr& call : joins)
-      if (call->reply.is_null()) call->target = target;
+      if (call->reply.is_null() && !call->may_lead_to(target)) call->candidates.push_back(target);
     if (!joins.empty() || !target->end_reason_.empty()) complete_joins(target);
   }
 
@@ -2687,11 +2701,8 @@ class Client final : public Shared {
     if (!target->is_member_ && !has_ended) return;
     bool is_awaited = false;
     for (const CallPtr& call : Calls(calls_.begin(), calls_.end())) {
-      if (!call->is_join() || call->target != target) continue;
-      if (call->reply.is_null()) {
-        is_awaited = true;
-        continue;
-      }
+      is_awaited = is_awaited || call->may_lead_to(target);
+      if (call->reply.is_null() || call->target != target) continue;
       remove(call);
       finish(call, detail::reply_of(call->reply));
     }

@@ -35,6 +35,7 @@ class Call:
     * `connections`: how many connections were lost while it was in flight.
     * `due`: when to send it; 0 for as soon as possible, inf while awaiting a reply.
     * `found`: the room that a join resolved to, or that a leave applies to.
+    * `candidates`: by name, the rooms whose events have preceded a join's reply. They may have ended since.
     * `reply`: a join's reply, held until the room's initial state arrives.
     """
 
@@ -48,6 +49,7 @@ class Call:
         self.id = self.sends = self.connections = 0
         self.due = 0.0
         self.found: Room[Any] | None = None
+        self.candidates: dict[str, Room[Any]] = {}
         self.reply: Message | None = None
 
     def covers(self, room: str) -> bool:
@@ -145,6 +147,7 @@ class Calls:
         calls = sorted(self, key=lambda call: call.ticket)
         for call in calls:
             call.due = 0.0
+            call.candidates.clear()
             call.reply = None
         self.in_flight.clear()
         self.waiting.clear()

@@ -2551,7 +2551,7 @@ export class Client extends Shares {
       for (const call of calls) {
         clearTimeout(call.timer);
         call.reply = undefined;
-        if (joins(call)) call.target = undefined;  // its rejoin may fail, which ends that room
+        if (joins(call)) call.target = call.candidates = undefined;  // its rejoin may fail, which ends that room
         else if (call.sends) call.reject?.(new SessionOver("expired", error.reason, true));
       }
       // rejoins go ahead of the calls that carry over
@@ -2686,11 +2686,11 @@ export class Client extends Shares {
     const { room: name = call.room, key } = reply;
     const left = this.#unanswered
       .filter(other => leaves(other) && (other.room === call.room || other.target.name === name)).at(-1);
-    let room = left?.target ?? call.target;
+    let room = left?.target ?? call.candidates?.get(name) ?? call.target;
     if (room?.name !== name) room = this.#room(name);
     if (left && !room.gone) (left.target = room).end("left");  // the kind was left before matchmaking chose this room
     if (call.reply && call.target !== room) call.target.message = undefined;  // removed from the earlier room
-    Object.assign(call, { target: room, reply });
+    Object.assign(call, { target: room, reply, candidates: undefined });
     room.message = reply.claim ? { ...call.message, claim: reply.claim } : call.message;
     // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
     // if the state does not arrive.
@@ -2753,7 +2753,8 @@ export class Client extends Shares {
     }
     const wasMember = room.isMember;
     room.received(message, max(0, ...pendingJoins.map(call => call.message.history ?? 0)));
-    for (const call of pendingJoins) if (!call.reply) call.target = room;
+    // A join may have resolved to this room, which can end before the reply says so.
+    for (const call of pendingJoins) if (!call.reply) (call.candidates ??= new Map()).set(name, room);
     if (room.gone && wasMember && !(room.message || room.wasReturned || room.wasRequested)) this.#keepUnclaimed(room);
     if (pendingJoins.length || room.gone) this.#completeJoins(room);
   }

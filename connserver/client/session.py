@@ -265,7 +265,8 @@ class Session:
             if pending.leaves and (pending.room == call.room or pending.goes_to(name))
         ]
         # If the application has left while this join was in flight, the join resolves to the ended room.
-        room = leaves[-1].found if leaves else call.found
+        room = leaves[-1].found if leaves else call.candidates.get(name, call.found)
+        call.candidates.clear()
         if room is None or room.name != name:
             room = self.room(name)
         if leaves and not room._end_reason:  # the kind was left before matchmaking chose this room
@@ -300,7 +301,7 @@ class Session:
             for room in self.rooms.values()
             if room.name == name or (room._join_request or {}).get("room") == name
         ]
-        targets = [call.found for call in joins]
+        targets = [room for call in joins for room in (call.found, *call.candidates.values())]
         is_used = any(
             room._was_returned or (room._is_member and not room._join_request and room not in targets)
             for room in rooms
@@ -349,7 +350,7 @@ class Session:
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))
         for call in joins:  # any of these joins may have resolved to this room
             if call.reply is None:
-                call.found = room
+                call.candidates[name] = room
         if message.get("all") is True:
             if room._is_live:
                 self.live.add(name)

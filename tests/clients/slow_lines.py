@@ -1,7 +1,8 @@
 """Scenarios on slow and dead lines for every client library, on a fake clock and without sockets.
 
-A library's driver opens a client with one address, joins `table`, subscribes to the room's messages and its
-end, and keeps no reference to the room. It then answers each frame, a line of JSON, with one line:
+A library's driver opens a client with one address, which logs in again after an expiry. It joins `table`,
+subscribes to the room's messages and its end, and keeps no reference to the room. It then answers each
+frame, a line of JSON, with one line:
 
     → {"ms": 1200, "open": 1, "receive": ["{…}"], "upload": "xxx"}
     ← {"connections": 1, "sent": ["{…}"], "events": ["hi", "closed"]}
@@ -34,10 +35,12 @@ Driver = Callable[[dict[str, Any]], dict[str, Any]]
 class Line:
     """A gateway behind an uplink with a delay and a bandwidth. It sees a message in units of `unit_bytes`.
 
-    `is_busy`: the room's state changes in every frame.
+    * `is_busy`: the room's state changes in every frame.
+    * `answers_joins`: otherwise the scenario does, with `answer_join`.
     """
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, *, answers_joins: bool = True) -> None:
+        self.answers_joins = answers_joins
         self.delay_ms = 0
         self.bytes_per_s = inf
         self.unit_bytes = TLS_RECORD
@@ -49,6 +52,8 @@ class Line:
         self.connections = 0
         self._driver = driver
         self._now = 0
+        self._join_id = 0
+        self._has_expired = False
         self._uplink: deque[tuple[float, float, dict[str, Any]]] = deque()
         """Each message, after the times at which its first unit and its last one arrive."""
         self._accept()
@@ -68,6 +73,22 @@ class Line:
         while self._is_dead and self._now - began_at < 60_000:
             self._frame()
         return (self._now - began_at) / 1000
+
+    def expire(self) -> None:
+        """Let the session expire, and wait until the client has logged in again."""
+        self._has_expired = True
+        self.switch_network()
+        self.run(2)
+        assert not self._has_expired
+
+    def add(self, room: str) -> None:
+        self.inbox.append({**STATE, "room": room})
+
+    def remove(self, room: str) -> None:
+        self.inbox.append({"msg": "room.left", "room": room, "reason": "removed"})
+
+    def answer_join(self, **fields: Any) -> None:
+        self.inbox.append({"msg": "room.join", "id": self._join_id, **fields})
 
     def _accept(self) -> None:
         self._uplink.clear()
@@ -117,6 +138,13 @@ class Line:
     def _answer(self, request: dict[str, Any]) -> None:
         method = request["msg"]
         self.received.append(method)
+        if method == "room.join" and not self.answers_joins:
+            self._join_id = request["id"]
+            return
+        if method == "session.resume" and self._has_expired:
+            self._has_expired = False
+            self.inbox.append({"msg": method, "status": 1, "error": "session_expired", "reason": ""})
+            return
         reply = {"msg": method, "status": 0}
         if "id" in request:
             reply["id"] = request["id"]
@@ -137,14 +165,16 @@ def about(seconds: float) -> Any:
     return pytest.approx(seconds + 0.2, abs=0.35)
 
 
-def a_network_switch_takes_three_seconds(line: Line) -> None:
+def a_network_switch_takes_three_seconds(driver: Driver) -> None:
+    line = Line(driver)
     assert line.switch_network() == about(3)
     line.run(5)
     line.upload = "x" * 1_500
     assert line.switch_network() == about(3)
 
 
-def a_line_that_slows_down_stays_connected(line: Line) -> None:
+def a_line_that_slows_down_stays_connected(driver: Driver) -> None:
+    line = Line(driver)
     for delay_ms in (1_500, 2_500, 4_000, 6_000):
         line.delay_ms = delay_ms
         line.run(15)
@@ -152,7 +182,8 @@ def a_line_that_slows_down_stays_connected(line: Line) -> None:
     assert line.switch_network() == about(10.5)
 
 
-def a_sudden_delay_costs_one_reconnect_even_if_it_varies(line: Line) -> None:
+def a_sudden_delay_costs_one_reconnect_even_if_it_varies(driver: Driver) -> None:
+    line = Line(driver)
     for _ in range(3):
         line.delay_ms = 2_300
         line.run(20)
@@ -161,7 +192,8 @@ def a_sudden_delay_costs_one_reconnect_even_if_it_varies(line: Line) -> None:
     assert line.connections == 2
 
 
-def the_timeout_recovers_in_a_busy_room(line: Line) -> None:
+def the_timeout_recovers_in_a_busy_room(driver: Driver) -> None:
+    line = Line(driver)
     line.delay_ms = 2_300
     line.run(20)
     line.delay_ms = 0
@@ -172,20 +204,23 @@ def the_timeout_recovers_in_a_busy_room(line: Line) -> None:
     assert line.switch_network() == about(3)
 
 
-def the_pings_of_a_dead_connection_are_not_measured(line: Line) -> None:
+def the_pings_of_a_dead_connection_are_not_measured(driver: Driver) -> None:
+    line = Line(driver)
     line.switch_network()
     line.run(10)
     assert line.switch_network() == about(3)
 
 
-def a_long_upload_is_not_silence(line: Line) -> None:
+def a_long_upload_is_not_silence(driver: Driver) -> None:
+    line = Line(driver)
     line.bytes_per_s = 2_000
     line.upload = "é" * 9_000
     line.run(35)
     assert (line.connections, line.received.count("save")) == (1, 1)
 
 
-def a_proxy_that_holds_back_whole_messages_costs_one_reconnect(line: Line) -> None:
+def a_proxy_that_holds_back_whole_messages_costs_one_reconnect(driver: Driver) -> None:
+    line = Line(driver)
     line.bytes_per_s = 2_000
     line.unit_bytes = 65_536
     line.upload = "x" * 60_000
@@ -193,14 +228,16 @@ def a_proxy_that_holds_back_whole_messages_costs_one_reconnect(line: Line) -> No
     assert (line.connections, line.received.count("save")) == (2, 1)
 
 
-def a_network_switch_during_an_upload_waits_for_one_record(line: Line) -> None:
+def a_network_switch_during_an_upload_waits_for_one_record(driver: Driver) -> None:
+    line = Line(driver)
     line.upload = "x" * 60_000
     assert line.switch_network() == about(11)
     line.run(2)
     assert line.switch_network() == about(3)
 
 
-def an_unreferenced_room_delivers_every_event(line: Line) -> None:
+def an_unreferenced_room_delivers_every_event(driver: Driver) -> None:
+    line = Line(driver)
     line.inbox.append({"msg": "room.message", "room": "table", "seq": 1, "from": "bob", "text": "hi"})
     line.run(1)
     line.inbox.append({"msg": "room.message", "room": "table", "seq": 2, "from": "bob", "text": "bye"})
@@ -209,7 +246,51 @@ def an_unreferenced_room_delivers_every_event(line: Line) -> None:
     assert line.events == ["hi", "bye", "closed"]
 
 
-Scenario = Callable[[Line], None]
+def a_search_returns_its_ended_match_although_a_plugin_has_added_another(driver: Driver) -> None:
+    line = Line(driver, answers_joins=False)
+    line.add("table:found")
+    line.remove("table:found")
+    line.add("table:other")
+    line.answer_join(status=0, room="table:found", seq=0, key="ann")
+    line.run(1)
+    assert line.events == ["removed"]
+
+
+def a_search_does_not_return_a_membership_of_an_expired_session(driver: Driver) -> None:
+    line = Line(driver, answers_joins=False)
+    line.add("table:found")
+    line.remove("table:found")
+    line.expire()
+    line.answer_join(status=0, room="table:found", seq=0, key="ann")
+    line.add("table:found")
+    line.inbox.append({"msg": "room.message", "room": "table:found", "seq": 1, "from": "bob", "text": "hi"})
+    line.run(1)
+    assert line.events == ["hi"]
+
+
+def removed_during_a_rejoin(driver: Driver) -> Line:
+    line = Line(driver)
+    line.answers_joins = False
+    line.expire()
+    line.add("table")
+    line.remove("table")
+    return line
+
+
+def a_removal_is_reported_if_its_rejoin_then_fails(driver: Driver) -> None:
+    line = removed_during_a_rejoin(driver)
+    line.answer_join(status=1, error="refused", reason="")
+    line.run(1)
+    assert line.events == ["removed"]
+
+
+def a_removal_is_reported_if_its_rejoin_is_never_answered(driver: Driver) -> None:
+    line = removed_during_a_rejoin(driver)
+    line.expire()
+    assert line.events == ["removed"]
+
+
+Scenario = Callable[[Driver], None]
 SCENARIOS: list[Scenario] = [
     a_network_switch_takes_three_seconds,
     a_line_that_slows_down_stays_connected,
@@ -220,6 +301,10 @@ SCENARIOS: list[Scenario] = [
     a_proxy_that_holds_back_whole_messages_costs_one_reconnect,
     a_network_switch_during_an_upload_waits_for_one_record,
     an_unreferenced_room_delivers_every_event,
+    a_search_returns_its_ended_match_although_a_plugin_has_added_another,
+    a_search_does_not_return_a_membership_of_an_expired_session,
+    a_removal_is_reported_if_its_rejoin_then_fails,
+    a_removal_is_reported_if_its_rejoin_is_never_answered,
 ]
 
 
@@ -235,6 +320,6 @@ def play(scenario: Scenario, command: Sequence[str]) -> None:
             return json.loads(process.stdout.readline())
 
         try:
-            scenario(Line(exchange))
+            scenario(exchange)
         finally:
             process.kill()

@@ -278,7 +278,7 @@ def test_slow_lines() -> None:
 
         for scenario in slow_lines.SCENARIOS:
             exchange({})
-            scenario(slow_lines.Line(exchange))
+            scenario(exchange)
 
 
 def test_the_editor_imports_the_project_without_warnings() -> None:

@@ -23,6 +23,8 @@ namespace ConnServer
         public long RetryUntil;
         /// <summary>The room that a join resolved to, or that a leave applies to.</summary>
         public Room Target;
+        /// <summary>The rooms whose events have preceded a join's reply. They may have ended since.</summary>
+        public List<Room> Candidates;
         /// <summary>A join's reply, held until the room's state arrives.</summary>
         public Map Reply;
 
@@ -44,6 +46,8 @@ namespace ConnServer
 
         /// <summary>Whether the call addresses this room, by its name or by its kind.</summary>
         public bool Covers(string name) => name == Room || name.StartsWith(Room + ":", StringComparison.Ordinal);
+
+        public bool MayLeadTo(Room room) => Candidates != null && Candidates.Contains(room);
 
         public bool LeadsTo(string name) => Target != null && Target.Name == name;
 

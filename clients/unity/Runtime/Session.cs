@@ -95,6 +95,7 @@ namespace ConnServer
             }
             foreach (var call in unanswered)
             {
+                ReleaseCandidates(call);
                 if (call.IsJoin)
                     call.Target = null;  // its rejoin may fail, which ends that room
                 if (call.Sends > 0 && !call.IsJoin)
@@ -110,6 +111,7 @@ namespace ConnServer
             Token = null;
             foreach (var call in Calls.TakeAll())
             {
+                ReleaseCandidates(call);
                 if (!call.IsOwn)
                     Fail(call, error);
             }
@@ -137,6 +139,7 @@ namespace ConnServer
 
         public void Fail(Call call, Exception error)
         {
+            ReleaseCandidates(call);
             if (call.IsOwn)
             {
                 if (ByName.TryGetValue(call.Room, out var lost))
@@ -201,7 +204,7 @@ namespace ConnServer
             string name = reply.Get("room") as string ?? call.Room;
             Call leave = Calls.All.FindLast(
                 one => one.IsLeave && (one.Room == call.Room || one.LeadsTo(name)));
-            var target = leave == null ? call.Target : leave.Target;
+            var target = leave?.Target ?? call.Candidates?.FindLast(room => room.Name == name) ?? call.Target;
             if (target == null || target.Name != name)
                 target = Room(name);
             if (leave != null && target.EndReason == null)  // the kind was left before matchmaking chose this room
@@ -225,7 +228,16 @@ namespace ConnServer
             {
                 target.Joined(call.Message, reply, call.Sends == 1);
             }
+            ReleaseCandidates(call);
             CompleteJoins(target);
+        }
+
+        /// <summary>Reports the ends of rooms that have waited for this join's reply.</summary>
+        void ReleaseCandidates(Call call)
+        {
+            var candidates = call.Candidates;
+            call.Candidates = null;
+            candidates?.ForEach(CompleteJoins);
         }
 
         /// <summary>
@@ -290,8 +302,10 @@ namespace ConnServer
             room.Receive(message, history);
             foreach (var call in joins)  // any of these may have resolved to this room
             {
-                if (call.Reply == null)
-                    call.Target = room;
+                if (call.Reply != null || call.MayLeadTo(room))
+                    continue;
+                call.Candidates = call.Candidates ?? new List<Room>();
+                call.Candidates.Add(room);
             }
             if (joins.Count > 0 || room.EndReason != null)
                 CompleteJoins(room);
@@ -349,20 +363,12 @@ namespace ConnServer
                 ByName.Remove(room.Name);
             if (!room.IsMember && room.EndReason == null)
                 return;
-            bool isAwaited = false;
-            foreach (var call in Calls.All.ToArray())
+            foreach (var call in Calls.All.FindAll(call => call.Reply != null && call.Target == room))
             {
-                if (!call.IsJoin || call.Target != room)
-                    continue;
-                if (call.Reply == null)
-                {
-                    isAwaited = true;
-                    continue;
-                }
                 Calls.All.Remove(call);
                 Succeed(call, call.Reply);
             }
-            if (room.EndReason == null || isAwaited)
+            if (room.EndReason == null || Calls.All.Exists(call => call.MayLeadTo(room)))
                 return;
             client.Deferred.Enqueue(room.Events.Deliver);  // handlers are attached once the join returns
             room.RaiseLeft();

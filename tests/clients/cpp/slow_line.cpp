@@ -35,6 +35,7 @@ struct FakeTransport final : connserver::Transport {
 int main() {
   connserver::Client me;
   me.connect = [](const std::string&) { return std::make_unique<FakeTransport>(); };
+  me.login_again = true;
   me.open("ann");
   me.join("table", {}, [](const connserver::RoomPtr& room) {
     room->on_message = [](const std::string&, const Value& fields, std::int64_t) { events.push_back(fields["text"]); };

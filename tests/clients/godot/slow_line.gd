@@ -28,6 +28,7 @@ func _ready() -> void:
 func _start() -> void:
 	Socket.count = 0
 	_client = ConnServerClient.new()
+	_client.login_again = true
 	add_child(_client)
 	await _client.open("ann")
 	var room := await _client.join("table")

@@ -22,7 +22,7 @@ class WebSocket {
   close() { this.readyState = 3; }
 }
 
-const client = new Client("gateway:1", { WebSocket, user: "ann" });
+const client = new Client("gateway:1", { WebSocket, user: "ann", loginAgain: true });
 client.open().then(async () => {
   for await (const event of (await client.join("table")).events()) events.push(event.reason ?? event.fields.text);
 });

@@ -74,6 +74,8 @@ class Call:
 	var connections := 0  # connections lost while it was in flight
 	var due := 0  # when to start or resend it
 	var target: ConnServerRoom  # the room that a join resolved to, or that a leave applies to
+	# The rooms whose events have preceded a join's reply. They may have ended since.
+	var candidates: Array[ConnServerRoom] = []
 	var reply := {}  # a join's reply, held until the room's state arrives
 
 	func _init(of_message: Dictionary, retried_until: int) -> void:

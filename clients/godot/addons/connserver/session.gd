@@ -99,6 +99,7 @@ func expired(reason: String) -> void:
 			again.is_own = true
 			calls.all.append(again)
 	for call in unanswered:
+		_release_candidates(call)
 		if call.is_join():
 			call.target = null  # its rejoin may fail, which ends that room
 		if call.sends and not call.is_join():
@@ -110,6 +111,7 @@ func expired(reason: String) -> void:
 func end(error: String, reason: String) -> void:
 	over = ConnServerReply.failed(error, reason)
 	for call in calls.take_all():
+		_release_candidates(call)
 		if not call.is_own:
 			finish(call, over)
 	for each_room: ConnServerRoom in rooms.values():
@@ -133,6 +135,7 @@ func begin(method: String, fields: Dictionary, retried_until: int) -> Calls.Call
 
 
 func finish(call: Calls.Call, reply: ConnServerReply) -> void:
+	_release_candidates(call)
 	if call.is_own:
 		var lost: ConnServerRoom = rooms.get(call.room)
 		if lost and reply.error:
@@ -200,7 +203,12 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 		func(other: Calls.Call) -> bool:
 			return other.is_leave() and (other.room == call.room or other.leads_to(name))
 	)
-	var target: ConnServerRoom = leaves[-1].target if leaves else call.target
+	var target := call.target
+	for candidate in call.candidates:
+		if candidate.name == name:
+			target = candidate
+	if leaves:
+		target = leaves[-1].target
 	if not target or target.name != name:
 		target = room(name)
 	if leaves and not target._end_reason:  # the kind was left before matchmaking chose this room
@@ -220,7 +228,16 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 		call.due = now + PATIENT_MS
 	elif not target._end_reason:
 		target._joined(call.message, reply, call.sends == 1)
+	_release_candidates(call)
 	_complete_joins(target)
+
+
+## Reports the ends of rooms that have waited for this join's reply.
+func _release_candidates(call: Calls.Call) -> void:
+	var candidates := call.candidates
+	call.candidates = []
+	for candidate in candidates:
+		_complete_joins(candidate)
 
 
 ## Ends the membership of a room, addressed by its name or by the kind that was joined. Pending
@@ -267,8 +284,8 @@ func room_event(message: Dictionary) -> void:
 		history = maxi(history, int(call.message.get("history", 0)))
 	target._received(message, history)
 	for call: Calls.Call in joins:  # any of these may have resolved to this room
-		if not call.reply:
-			call.target = target
+		if not call.reply and target not in call.candidates:
+			call.candidates.append(target)
 	if joins or target._end_reason:
 		_complete_joins(target)
 
@@ -314,14 +331,11 @@ func _complete_joins(target: ConnServerRoom) -> void:
 		rooms.erase(target.name)
 	if not target._is_member and not target._end_reason:
 		return
-	var is_awaited := false
 	for call in calls.all.duplicate():
-		if call.is_join() and call.target == target:
-			if call.reply:
-				calls.all.erase(call)
-				finish(call, ConnServerReply.new(call.reply))
-			else:
-				is_awaited = true
+		if call.reply and call.target == target:
+			calls.all.erase(call)
+			finish(call, ConnServerReply.new(call.reply))
+	var is_awaited := calls.all.any(func(call: Calls.Call) -> bool: return target in call.candidates)
 	if target._end_reason and not is_awaited:  # handlers are attached once the join returns
 		deferred.append(target._events.deliver)
 		target._emit_left()

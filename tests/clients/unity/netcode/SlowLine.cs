@@ -21,6 +21,7 @@ sealed class SlowLine : ISocket
         Client.Ticks = () => frame.GetInteger("ms");
         Shares.Clock = () => frame.GetNumber("ms") / 1000;
         var client = new Client("gateway:1") { OpenSocket = (address, turn) => socket = new SlowLine() };
+        client.LoginAgain = true;
         Join(client);
         for (string line; (line = Console.ReadLine()) != null;)
         {

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from connserver.client import RoomLeft, RoomMessage
-from connserver.client.effects import ClientEffect, Connect, Send
+from connserver.client.effects import Answered, ClientEffect, Connect, Send
 from connserver.client.machine import Machine
 from connserver.client.session import Session
 from connserver.client.shares import Shares
@@ -20,7 +20,9 @@ from tests.support.client_machine import no_program
 class Driver:
     def __init__(self, silence_s: float | None = None) -> None:
         self.session = Session(no_program, Shares())
-        self.machine = Machine(self.session, lambda: {"user": "ann"}, lambda: 1.0, silence_s=silence_s)
+        self.machine = Machine(
+            self.session, lambda: {"user": "ann"}, lambda: 1.0, silence_s=silence_s, login_again=True
+        )
         self.connections = 0
         self.sent: list[str] = []
         self.stream: Stream[Any] | None = None
@@ -34,10 +36,10 @@ class Driver:
                 self.connections = effect.attempt
             elif isinstance(effect, Send):
                 self.sent.append(json.dumps(effect.message))
+            elif isinstance(effect, Answered) and effect.room is not None:
+                self.stream = effect.room.stream
 
     def take_events(self) -> list[Any]:
-        if "table" in self.session.rooms:
-            self.stream = self.session.rooms["table"].stream
         events: list[Any] = []
         while self.stream is not None and (event := self.stream.take()) is not None:
             assert isinstance(event, RoomLeft | RoomMessage)
@@ -59,7 +61,7 @@ class Driver:
 
 @pytest.mark.parametrize("scenario", slow_lines.SCENARIOS)
 def test_slow_lines(scenario: slow_lines.Scenario) -> None:
-    scenario(slow_lines.Line(Driver()))
+    scenario(Driver())
 
 
 def test_a_fixed_timeout_ignores_round_trips_and_uploads() -> None:
