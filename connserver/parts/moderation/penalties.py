@@ -15,6 +15,7 @@ from math import ceil, inf, nextafter
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.mentions import (
     PSEUDONYM_RETENTION_S,
@@ -268,7 +269,7 @@ class Penalties(Part):
     def _record(self, ctx: Context, conduct: Conduct, penalty: PenaltyName, *, is_automatic: bool) -> None:
         """Each verdict is an entry of its own, so that an earlier one stays if a restore leaves it out."""
         if is_pseudonym(conduct.player):
-            self._record_remnant(ctx, conduct.player, _anonymous_penalties(conduct, ctx.now))
+            self._record_remnant(ctx, conduct.player, conduct)
             return
         imposed: Penalty | None = getattr(conduct, penalty)
         if imposed and imposed["by"] in conduct.mentioned_players():
@@ -296,21 +297,30 @@ class Penalties(Part):
         if imposed and imposed["by"] != BY_GAME:
             self._close_case(ctx, me.named)
 
-    def _record_remnant(self, ctx: Context, pseudonym: str, penalties: dict[str, Penalty]) -> None:
+    def _record_remnant(self, ctx: Context, pseudonym: str, conduct: Conduct) -> None:
         """An erasure blanks the player's own entries, and must not lift a ban that way."""
         key = f"{self.name}{pseudonym}"
-        ctx.record("ban", key, self._restore_remnant, pseudonym=pseudonym, penalties=penalties)
+        arguments: dict[str, Any] = {"penalties": _anonymous_penalties(conduct, ctx.now)}
+        if ctx.level >= FeatureLevel.DEPARTURES:
+            arguments["at"] = max([ctx.now, *conduct.judged_at.values()])
+        ctx.record("ban", key, self._restore_remnant, pseudonym=pseudonym, **arguments)
 
     @part.internal("restore-remnant")
     def _restore_remnant(
-        self, ctx: Context, me: Object, pseudonym: str, penalties: dict[str, Penalty]
+        self, ctx: Context, me: Object, pseudonym: str, penalties: dict[str, Penalty], at: float = 0.0
     ) -> None:
-        """Runs in the player's partition, without `me`. The player exists if the deletion was undone."""
+        """Runs in the player's partition, without `me`. The player exists if the deletion was undone.
+
+        If the entry is retried, the player may also have returned, and have been judged since.
+        """
         user = ctx.objects.get(pseudonym.strip())
         conduct = self.conduct(ctx, pseudonym if user is None else user.named)
         if conduct is not None:
-            conduct.mute = penalties.get("mute")
-            conduct.ban = penalties.get("ban")
+            settled = {name for name, settled_at in conduct.settled_at.items() if 0 < at < settled_at}
+            penalties = {name: penalty for name, penalty in penalties.items() if name not in settled}
+            for name in ("mute", "ban"):
+                if name not in settled:
+                    setattr(conduct, name, penalties.get(name))
         elif penalties:
             conduct = self._create_remnant(ctx, pseudonym, penalties)
         if conduct is not None and penalties and is_pseudonym(conduct.player):
@@ -333,7 +343,7 @@ class Penalties(Part):
         if conduct is not None:
             penalties = _anonymous_penalties(conduct, ctx.now)
             if penalties or conduct.judged_at:
-                self._record_remnant(ctx, pseudonym_of(user), penalties)
+                self._record_remnant(ctx, pseudonym_of(user), conduct)
             ctx.objects.delete(conduct)
         has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
         if penalties or has_case:

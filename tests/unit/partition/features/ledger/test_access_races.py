@@ -7,6 +7,7 @@ import pytest
 from connserver.cluster.admin_api.objects import CallMethod, RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser
 from connserver.errors import Retryable
+from connserver.parts.mentions import is_pseudonym
 from connserver.parts.moderation.penalties import Penalties
 from connserver.protocol.names import JUDGE
 from tests.unit.partition.features.ledger.game import Shop, ban, login
@@ -81,6 +82,30 @@ def test_the_retry_of_a_ban_does_not_undo_a_later_pardon(is_replayed: bool) -> N
     shop.on_parked(RetryCall)
     assert not shop.world.parked
     assert login(shop, "bob") == "ok"
+
+
+@pytest.mark.parametrize(("erased_for_s", "later_for_s", "expected"), [(None, 0, "ok"), (0, None, "banned")])
+def test_the_retry_of_an_erased_players_penalties_does_not_undo_a_later_verdict(
+    erased_for_s: float | None, later_for_s: float | None, expected: str
+) -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    ban(shop, "bob", for_s=erased_for_s)
+    shop.on_user(EraseUser, "bob")
+    conduct = Penalties.conduct
+
+    def fail_for_a_pseudonym(self, ctx, player):
+        assert not is_pseudonym(player), "the entry fails"
+        return conduct(self, ctx, player)
+
+    with patch.object(Penalties, "conduct", fail_for_a_pseudonym):
+        shop.world.restore(backup)
+    assert [call.kind for call in shop.world.parked] == ["ban"]
+    shop.world.login("bob")
+    ban(shop, "bob", for_s=later_for_s)
+    shop.on_parked(RetryCall)
+    assert not shop.world.parked
+    assert login(shop, "bob") == expected
 
 
 def test_a_short_ban_by_the_restored_game_does_not_displace_a_permanent_one() -> None:
