@@ -374,15 +374,18 @@ def test_an_erased_row_of_a_skipped_kind_does_not_keep_the_action(shop: Shop) ->
     assert (shop.undo(), shop["gold"]) == ([], 100)
 
 
-def test_a_deleted_object_returns_under_its_retired_name(postgres: str) -> None:
+def test_a_deleted_object_returns_under_its_retired_name_until_that_is_undone(postgres: str) -> None:
     with operated(postgres, [retiring_game()]) as (world, undos):
         ann = world.login("ann")
         ann.call("guild.found", title="owls")
         since = moment(world)
         ann.call("guild.disband", guild="guild:owls")
         assert not world.all("guild")
-        undos.execute(undos.plan("ann", since))
+        undo = undos.execute(undos.plan("ann", since))
         assert len(world.all("guild")) == 1
+        undos.execute(undos.plan_action(undo))
+        assert not world.all("guild")
+        assert ann.call("guild.found", title="owls")["code"] == "name_retired"
 
 
 def test_a_deleted_user_is_never_restored(shop: Shop) -> None:

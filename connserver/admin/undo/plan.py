@@ -263,10 +263,13 @@ def _without_objects(rows: list[Change], oids: Collection[int]) -> list[Change]:
 def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
     """Turn the creation of a named object into a change from its defaults; None if it still had them.
 
-    Named objects are created when they are first needed, so an undo never deletes them.
+    Named objects are created when they are first needed, so an undo deletes only those that another undo has
+    brought back.
     """
     if row.before is not None or row.after is None:
         return row  # not a creation
+    if row.called == "undo":
+        return row
     after = fields_of(row.after) or {}
     if NAME not in after or row.kind not in declarations.kinds:
         return row
