@@ -35,7 +35,7 @@ from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.lending import Edits, owner_of
 from partition.features.transactions.recall import Recall
 from partition.features.undo.steps import Expectation, Step
-from partition.features.undo.writes import CALLED, check_reversal, reverse
+from partition.features.undo.writes import CALLED, check_reversal, migrated, reverse
 from partition.features.worlds.layout import place_of
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.handlers.effects import Outcome
@@ -293,8 +293,8 @@ class UndoTransactions:
                 self._write_timers(part, body, Outcome(), caller)
             self._router.send_first(body, write_back)
             return ""
-        reversal = part.reversal
-        assert reversal is not None
+        assert part.reversal is not None
+        reversal = migrated(self._dispatcher.plugins, part.reversal)  # a reload may have followed the check
         # A write-back cannot create an object. It only ends the loan, and `reverse` then restores the object.
         self._router.send_first(body, write_back)
         still_locked = [body] if body in self._store.lent else []  # for its waiters, which run later

@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Any, Final
 
 from msgpack import packb
 
-from connserver.errors import ClientError
+from connserver.cluster.messages import Image
+from connserver.errors import ClientError, PluginLoadError
 from connserver.protocol.ids import partition_of
+from connserver.protocol.records import replace
 from connserver.world.entity import Entity
 from connserver.world.stored_chunk import StoredChunk
 from partition.declared.plugin_table import PluginTable
 from partition.features.administration.objects import sensitive_fields
 from partition.features.dispatcher import Dispatcher
 from partition.features.undo.links import Conflict
+from partition.features.undo.reversal import Fields
 from partition.features.undo.steps import Step, without_zone
 from partition.features.undo.tiles import reversed_tiles
 from partition.kernel.handlers.direct_writes import MISTAKES, commit_change, field_values
 from partition.kernel.handlers.effects import Outcome
 from partition.messages.callers import Caller
 from partition.messages.operations import Reversal
-from partition.objects.schema.kinds import NAME, Kind
+from partition.objects.schema.kinds import Kind
 from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.objects.tracking.decoded_fields import assign_plain
@@ -43,6 +46,18 @@ def reverse(dispatcher: Dispatcher, oid: int, planned: Reversal, step: Step, cal
         _reverse(transaction, stored, plugins, oid, planned.name, step)
 
     return dispatcher.record_cause(commit_change(transaction, change), caller, CALLED)
+
+
+def migrated(plugins: PluginTable, restoration: Reversal) -> Reversal:
+    """Return the restoration of a deleted object in the present schema of its kind, if that can read it."""
+    kind = plugins.kinds.by_name.get(restoration.kind)
+    if kind is None or kind.schema == restoration.schema:
+        return restoration
+    image = Image(restoration.oid, restoration.kind, restoration.schema, packb(restoration.target))
+    try:
+        return replace(restoration, schema=kind.schema, target=kind.read(image))
+    except PluginLoadError:
+        return restoration
 
 
 def check_reversal(
@@ -111,8 +126,7 @@ def _reverse(
         return None
     target = transaction.get(oid)
     if target is None or present is None:
-        values = field_values(kind, kind.translate(_without_name(fields)))
-        transaction.create(kind, values, oid, name, is_restored=True)
+        _restore(transaction, kind, oid, name, fields)
         return {}
     changed = {key: value for key, value in fields.items() if value != present.get(key)}
     for key, value in field_values(kind, kind.translate(changed)).items():
@@ -120,6 +134,12 @@ def _reverse(
     return changed
 
 
-def _without_name(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the stored fields of an object without its name."""
-    return {name: value for name, value in fields.items() if name != NAME}
+def _restore(transaction: Transaction, kind: Kind, oid: int, name: str, fields: Fields) -> None:
+    """Create a deleted object again. As in a stored one, the values that its kind lacks stay invisible."""
+    transients = {key: value for key, value in fields.items() if key in kind.transients}
+    stored = {key: value for key, value in fields.items() if key not in transients}
+    loaded = kind.load(Image(oid, kind.name, kind.schema, packb(stored)))
+    values = {key: loaded.__dict__[key] for key in kind.stored}
+    values |= field_values(kind, kind.translate(transients))
+    restored = transaction.create(kind, values, oid, name, is_restored=True)
+    restored._invisible = loaded._invisible

@@ -4,10 +4,11 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.admin_api.objects import BeginUndo
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import named_id, object_id
 from partition.features.undo.two_phase_undos import GIVE, RETURN, TAKE
 from partition.features.undo.undos import UndoRecord
 from partition.messages.operations import Reversal, Undo
+from partition.objects.stored_form import read_fields
 from partition.testing import TestWorld
 
 ACTION = bytes(range(16))
@@ -45,21 +46,66 @@ def after_theft(gold: list[int]):
     return world, players, [reversal("thief", 17, 10), reversal("victim", 3, 10)]
 
 
+def begin(world: TestWorld, reversals: list[Reversal]) -> None:
+    world._cluster.groups[0].undo(
+        BeginUndo(
+            group=0, action=ACTION, until=world.now + 60, actions=[], reversals=reversals, is_transaction=True
+        )
+    )
+    world._cluster.settle()
+
+
 @pytest.mark.parametrize(
     ("gold", "final_gold", "state"), [([18, 3], [11, 10], "done"), ([2, 3], [2, 3], "refused")]
 )
 def test_a_new_undo_changes_all_objects_or_none(gold, final_gold, state):
     world, players, reversals = after_theft(gold)
     group = world._cluster.groups[0]
-    group.undo(
-        BeginUndo(
-            group=0, action=ACTION, until=world.now + 60, actions=[], reversals=reversals, is_transaction=True
-        )
-    )
-    world._cluster.settle()
+    begin(world, reversals)
     assert [world.fields(player)["gold"] for player in players] == final_gold
     assert [row.state for row in group.undos.describe(0).rows] == [state]
     assert not any(each.store.lent for each in world._cluster.groups)
+
+
+def chest_game(change: str = "") -> Plugin:
+    game = Plugin("game", "2" if change else "1")
+
+    @game.kind("player", user=True)
+    class Owner(Object):
+        gold: int = 0
+
+    @game.kind("chest", schema=2 if change == "migration" else 1)
+    class Chest(Object):
+        coins: int = 0
+        if change != "removal":
+            gems: int = 0
+
+    if change == "migration":
+        game.migrate("chest", to=2)(lambda fields: {**fields, "coins": 100 * fields["coins"]})
+    return game
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [("migration", {"coins": 700, "gems": 2}), ("removal", {"coins": 7, "gems": 2})],
+)
+def test_a_deleted_object_returns_although_its_kind_changes_after_the_check(change, expected):
+    world = TestWorld([chest_game()], 2)
+    player = next(each for each in map(world.login, "abcdefgh") if each.group == 1)
+    chest = object_id(0, 0x90_0000)
+    reversals = [
+        Reversal(chest, "chest", 1, "", present=None, common=None, target={"coins": 7, "gems": 2}),
+        reversal(player.user, 0, 1),
+    ]
+    group = world._cluster.groups[0]
+    with world.hold(1):
+        begin(world, reversals)
+        assert chest in group.store.lent
+        world.use([chest_game(change)])
+    world.advance(1)
+    assert [(row.state, row.problem) for row in group.undos.describe(0).rows] == [("done", "")]
+    assert world.fields(player)["gold"] == 1
+    assert read_fields(group.store.image(chest)) == expected
 
 
 @pytest.mark.parametrize(
