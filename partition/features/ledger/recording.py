@@ -142,12 +142,16 @@ class Recording:
         if placed.is_readdressed and fingerprint_of(former) not in (b"", fingerprint_of(entry)):
             self._send_back(entry)
             return
-        if former.state == "moved" and not placed.is_assigned:
-            return  # its provider has sent it again, and an operator has given that copy to another player
+        if not placed.is_assigned and (former.state == "moved" or former.is_settled_by_hand):
+            return  # its provider has sent it again, and an operator has dealt with that copy
         # An operator's request replaces an attempt without effect. A provider's retry changes nothing.
         has_no_effect = former.state in OWED_STATES or former.state == "moved"
-        if has_no_effect and entry.state == "pending":
-            self._ledger.put(oid, entry)
+        if not has_no_effect or entry.state != "pending":
+            return
+        has_record = former.has_begun or (former.is_repeated and not placed.is_assigned)
+        if has_record and former.state != "moved":
+            entry = _continued_by(entry, former)
+        self._ledger.put(oid, entry)
 
     def _send_back(self, entry: Entry) -> None:
         """List a request again where it came from. Its next retry goes to the slot of its variant."""
@@ -160,3 +164,15 @@ class Recording:
         )
         slot = former.slot(entry.predecessor_ids[0])
         self._ledger.place(slot, failed(replace(former, target=0, name=""), OTHER_CONTENT), is_recorded=True)
+
+
+def _continued_by(request: Entry, attempt: Entry) -> Entry:
+    """Return an attempt that another copy of its request retries. It keeps the record of its steps."""
+    return replace(
+        attempt,
+        state="pending",
+        error=None,
+        packed=request.packed,
+        predecessors=(*request.predecessors, *attempt.predecessors),
+        predecessor_ids=(*request.predecessor_ids, *attempt.predecessor_ids),
+    )

@@ -71,6 +71,46 @@ def test_new_code_finds_the_player_of_a_rejected_request(provider_is_first: bool
     assert shop.orders("bob") == ["p1"] and not shop.world.parked
 
 
+def rejected_then_resent(shop: Shop, **fields: object) -> None:
+    """Leave the entry of a rejected request in the list, beside that of its resend."""
+    assert shop.pay("p1", None, buyer="bob", **fields) == 400
+    shop.player_field = "buyer"
+    shop.pay("p1", None, buyer="bob", **fields)
+
+
+def on_row(shop: Shop, request: type, user: str) -> None:
+    shop.on_parked(request, [row.user for row in shop.world.parked].index(user))
+
+
+def test_the_retry_of_a_rejected_request_keeps_the_record_of_its_half_delivered_resend() -> None:
+    shop = Shop()
+    shop.is_till_open = False
+    rejected_then_resent(shop, till=True)
+    shop.is_till_open = True
+    on_row(shop, RetryCall, "")
+    assert shop.orders("bob") == ["p1"] and not shop.world.parked
+    (payment,) = (entry for entry in shop.entries() if entry.state == "applied")
+    assert payment.players == {"bob"}
+
+
+@pytest.mark.parametrize("is_credited_by_hand", [False, True])
+def test_the_retry_of_a_rejected_request_respects_what_a_restore_has_listed(
+    is_credited_by_hand: bool,
+) -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    rejected_then_resent(shop)
+    shop.products.clear()
+    shop.world.restore(backup)
+    if is_credited_by_hand:
+        on_row(shop, AbandonJob, "bob")
+        shop.products.add("gold")
+    on_row(shop, RetryCall, "")
+    assert shop.orders("bob") == []
+    listed = ["Its first run delivered bob" in row.reason for row in shop.world.parked]
+    assert listed == ([] if is_credited_by_hand else [True])
+
+
 def test_an_assigned_payment_counts_once() -> None:
     shop = Shop()
     shop.pay("p1", "ghost")
