@@ -10,8 +10,8 @@ Invariants:
   through `partition.serving.early_outputs`.
 * The entry also has the turn's outputs, so that the next primary can deliver a reply whose changes have
   committed. UNLOGGED_OUTPUTS, such as state updates, are left out.
-* A turn without images has no entry. If it reveals state, it `needs_barrier`: a primary that was deposed
-  without noticing must not tell a player a balance that its successor has changed.
+* A turn without images has no entry, unless it `logs_outputs`. If it reveals state, it `needs_barrier`: a
+  primary that was deposed without noticing must not tell a player a balance that its successor has changed.
 * The outputs for one gateway keep their order. Every method that adds one first sends what was postponed, so
   an event cannot overtake an earlier change of shared state.
 """
@@ -113,6 +113,8 @@ class TurnBuilder(Struct):
     * `causes`: why objects have changed, or None if no history is recorded.
     * `writes`: the total number of images added, across all turns.
     * `is_due`: the turn has writes that must not be delayed any further.
+    * `logs_outputs`: the turn gets an entry even without images. That keeps its outputs for a gateway that is
+      not connected, which matters if no resent request would produce them again.
     * `answers_query`: see `Turn`.
     * `replies`: replies to admin requests.
     """
@@ -125,6 +127,7 @@ class TurnBuilder(Struct):
     causes: Causes | None = None
     writes: int = 0
     is_due: bool = False
+    logs_outputs: bool = False
     answers_query: bool = False
     replies: list[AdminReply] = field(default_factory=list)
     _images: dict[int, Image] = field(default_factory=dict)
@@ -283,7 +286,7 @@ class TurnBuilder(Struct):
         if self.absent_gateways:
             outputs = [batch for batch in outputs if batch.gateway not in self.absent_gateways]
         entry = None
-        if self._images:
+        if self._images or (self.logs_outputs and outputs):
             logged = list(filter(None, map(without_volatile, outputs)))
             entry = Entry(list(self._images.values()), logged)
             causes = self.causes.take(ENTRY_BYTES // 2 - self.size) if self.causes is not None else None
@@ -305,5 +308,6 @@ class TurnBuilder(Struct):
             self.answers_query = False
         self._reads = False
         self.is_due = False
+        self.logs_outputs = False
         self.size = 0
         return turn

@@ -142,6 +142,7 @@ class SharedState:
         """Send the full state of a stale watch room, and its changes from now on."""
         self._turn.send_postponed()  # skips the room's buffered changes, which the full state includes
         room.is_stale = False
+        self._turn.logs_outputs = True
         self._room_states.refresh(room)
 
     def _send(self) -> None:
@@ -220,6 +221,7 @@ class SharedState:
     def _refresh(self, oid: int) -> None:
         """Send the full state to all clients that see an object."""
         self._outdated.pop(oid, None)
+        self._turn.logs_outputs = True
         room = self._rooms.of_object(oid)
         if room is not None:
             self._room_states.refresh(room)

@@ -13,6 +13,7 @@ from connserver.errors import ClientError, PluginLoadError, PluginWarning
 from connserver.protocol.ids import format_oid, named_id
 from connserver.testing import TestWorld
 from partition.features.rooms import watches
+from partition.kernel.turn import Turn
 from partition.objects import transaction
 from partition.objects.tracking import storing
 from partition.testing.client import Client
@@ -158,6 +159,23 @@ def test_migrations_renames_and_rollbacks_reach_watchers(scene: Scene) -> None:
     scene.world.use([village_game()], rollback=True)
     scene.world.advance(0.1)
     scene.check_mirrors(wood=5)
+
+
+def test_the_full_states_after_a_reload_are_logged_for_a_gateway_that_is_not_connected(scene: Scene) -> None:
+    commit = scene.world._cluster._commit
+    unlogged = []
+
+    def check(number: int, turn: Turn) -> None:
+        if turn.entry is None:
+            unlogged.extend(turn.outputs)
+        commit(number, turn)
+
+    scene.world.put(OAK, wood=3)
+    with patch.object(scene.world._cluster, "_commit", check):
+        scene.world.use([village_game(schema=2)])
+        scene.world.advance(0.1)
+    scene.check_mirrors(wood=30)
+    assert not unlogged
 
 
 # --- access ---
