@@ -23,7 +23,7 @@ class Action(Enum):
     REPORT_DRAINED = "report that nothing is left to drain: the worker does not execute"
     END_GRANT = "stop executing: the grant has ended"
     ATTACH_AGAIN = "attach again: committed entries are missing"
-    REPEAT_ATTACH = "repeat the last attach: the replica does not know this worker"
+    REPEAT_ATTACH = "repeat the last attach: the replica has not received it"
     REFUSE = "refuse to be primary: the archive has entries that the log has lost"
     RELOAD = "load a newer state: the present one is of an earlier era"
 
@@ -63,7 +63,8 @@ def next_action(role: Role, status: WorkerStatus) -> Action:
             return _with_grant(role, status.applied, status.received)
         if role.role == DRAINING:
             return Action.REPORT_DRAINED
-    if not role.attached:
+    has_missed_attach = role.grant != 0 and role.grant == status.lost_grant  # which would have revoked it
+    if not role.attached or has_missed_attach:
         return Action.REPEAT_ATTACH
     # Messages arrive in order, so the entries that the previous Role announced should be here. If not, a
     # full queue has dropped them, and an idle group sends no later entry that would reveal the gap.

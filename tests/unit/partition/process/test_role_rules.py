@@ -33,7 +33,8 @@ def role(name: str, grant: int = 0, **more: object) -> Role:
         (role(PRIMARY, 9, commit=41), BACKUP_STATUS, Action.ATTACH_AGAIN),
         (role(PRIMARY, 9), replace(BACKUP_STATUS, received=39), Action.ATTACH_AGAIN),
         (role(PRIMARY, 0), BACKUP_STATUS, Action.NOTHING),
-        (role(PRIMARY, 9), replace(BACKUP_STATUS, lost_grant=9), Action.NOTHING),
+        (role(PRIMARY, 9), replace(BACKUP_STATUS, lost_grant=9), Action.REPEAT_ATTACH),
+        (role(DRAINING, 9), replace(BACKUP_STATUS, lost_grant=9), Action.REPEAT_ATTACH),
         (role(PRIMARY, 10), replace(BACKUP_STATUS, lost_grant=9), Action.PROMOTE),
         (role(DRAINING, 9), BACKUP_STATUS, Action.REPORT_DRAINED),
         # a backup that lacks what had committed half a second ago
