@@ -64,6 +64,7 @@ class LocalProcesses:
     def __init__(
         self,
         identity: NodeIdentity,
+        boot: int,
         logs: Logs,
         routes: Callable[[], Routes],
         cluster: Callable[[], ClusterState],
@@ -81,7 +82,7 @@ class LocalProcesses:
         self._routes = routes
         self._cluster = cluster
         self._requests = AdminRequests(
-            identity.node, lambda: cluster().groups, lambda: routes().entries, stamp, handlers
+            identity.node, boot, lambda: cluster().groups, lambda: routes().entries, stamp, handlers
         )
         self._effects: list[NodeEffect] = []
         self._urgency = Urgency.NONE

@@ -141,6 +141,7 @@ class GossipNode:
         )
         self.local_processes = LocalProcesses(
             identity,
+            startup.boot,
             logs,
             routes=lambda: self.admin_answers.routes,
             cluster=lambda: self.admin_answers.cluster,

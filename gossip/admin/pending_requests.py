@@ -96,11 +96,15 @@ class PendingRequest(Struct, frozen=True):
 
 
 class PendingRequests:
-    """All pending requests, by the number with which they were sent."""
+    """All pending requests, by the number with which they were sent.
 
-    def __init__(self) -> None:
+    The numbers start at the random `boot` of this process, because answers for its predecessor can still
+    arrive.
+    """
+
+    def __init__(self, boot: int) -> None:
         self._pending: dict[int, PendingRequest] = {}
-        self._number = 0
+        self._number = boot
 
     def add(
         self,

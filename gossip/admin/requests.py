@@ -44,6 +44,7 @@ class AdminRequests:
     def __init__(
         self,
         node: str,
+        boot: int,
         groups: Callable[[], Groups],
         routes: Callable[[], Sequence[RouteEntry]],
         stamp: Callable[[], Stamp],
@@ -54,7 +55,7 @@ class AdminRequests:
         self._routes = routes
         self._stamp = stamp
         self._handlers = handlers
-        self._pending = PendingRequests()
+        self._pending = PendingRequests(boot)
         self._objects_placed = 0
 
     # --- events ---

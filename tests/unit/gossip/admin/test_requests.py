@@ -32,7 +32,7 @@ def entry(group: int, state: str = "ready") -> RouteEntry:
 class Story:
     """Group g is served on node g mod 3 + 1."""
 
-    def __init__(self) -> None:
+    def __init__(self, boot: int = 0) -> None:
         self.routes = [entry(group) for group in range(GROUPS)]
         self.now = 0.0
 
@@ -42,7 +42,7 @@ class Story:
         )
         self.stamp = Stamp(firsts=even_groups(GROUPS).firsts, cluster_id="a", era=1, settings=1)
         self.machine = AdminRequests(
-            "n1", lambda: even_groups(GROUPS), lambda: self.routes, lambda: self.stamp, handlers
+            "n1", boot, lambda: even_groups(GROUPS), lambda: self.routes, lambda: self.stamp, handlers
         )
 
     def _read_file(self, request: ReportSettingsFile, now: float) -> Empty:
@@ -175,6 +175,13 @@ def test_only_the_process_that_was_asked_can_answer(story: Story) -> None:
     assert story.machine.answered(asked.number, "n3", None, 1, "", 0.0) == []
     assert story.machine.answered(asked.number, "n1", 3, 1, "", 0.0) == []
     assert story.machine.answered(asked.number, "n1", 0, 1, "", 0.0) == [AdminAnswer(ORIGIN, 1, "")]
+
+
+def test_an_answer_for_the_previous_process_is_ignored() -> None:
+    earlier = Story(boot=1 << 40).forwarded("object.get", oid="0:9")
+    restarted = Story(boot=1 << 50)
+    restarted.forwarded("object.get", oid="0:8")
+    assert restarted.answer(earlier, 1) == []
 
 
 def test_a_new_object_is_placed_near_another_or_in_a_ready_group(story: Story) -> None:
