@@ -75,7 +75,7 @@ class Call:
 	var due := 0  # when to start or resend it
 	var target: ConnServerRoom  # the room that a join resolved to, or that a leave applies to
 	# The rooms whose events have preceded a join's reply. They may have ended since.
-	var candidates: Array[ConnServerRoom] = []
+	var candidates := []  # with a typed array, Godot reports leaked scripts at exit
 	var reply := {}  # a join's reply, held until the room's state arrives
 
 	func _init(of_message: Dictionary, retried_until: int) -> void:

@@ -204,7 +204,7 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 			return other.is_leave() and (other.room == call.room or other.leads_to(name))
 	)
 	var target := call.target
-	for candidate in call.candidates:
+	for candidate: ConnServerRoom in call.candidates:
 		if candidate.name == name:
 			target = candidate
 	if leaves:
@@ -236,7 +236,7 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 func _release_candidates(call: Calls.Call) -> void:
 	var candidates := call.candidates
 	call.candidates = []
-	for candidate in candidates:
+	for candidate: ConnServerRoom in candidates:
 		_complete_joins(candidate)
 
 
