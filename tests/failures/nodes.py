@@ -38,6 +38,7 @@ from tests.support.admin import WireAdmin
 from tests.support.cluster import Mark, _die_with_the_tests, wait_for
 from tests.support.network import Network, possible
 from tests.support.ports import free_ports
+from tests.support.shared import empty_database
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HERE: Final = Path(__file__).resolve().parent
@@ -405,6 +406,7 @@ def new_world(
     # Not pytest's own folder: that is private, and root's PostgreSQL runs under another account.
     folder = Path(tempfile.mkdtemp(prefix="cf-"))
     folder.chmod(0o711)
+    empty_database()  # nothing can be downloaded from within the network
     network = Network(NODES, cuttable=possible())
     if tampering is not None:
         tampering.begin(NODES)

@@ -53,10 +53,16 @@ def once(name: str, make: Callable[[Path], object]) -> Path:
     return target
 
 
+def empty_database() -> Path:
+    """Return the shared data directory of an empty database. The first call may download PostgreSQL."""
+    (data,) = once("postgres", _make_database).glob("pg*")
+    return data
+
+
 def give_database(state: Path) -> None:
     """Copy an empty database into a state directory of `EmbeddedPostgres`, which saves running `initdb`."""
     state.mkdir(parents=True, exist_ok=True)
-    (data,) = once("postgres", _make_database).glob("pg*")
+    data = empty_database()
     if is_root():  # the files belong to PostgreSQL's account
         subprocess.run(["cp", "-a", data, state], check=True)
     else:
