@@ -247,7 +247,7 @@ class Group:
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
             self.replayer, rooms.watches, rooms.endings, sessions.player_limit, self.core.hold,
-            sessions.profiles,
+            sessions.profiles, self.sync.outdated,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             sessions.eras.load_id_floor(era)

@@ -35,12 +35,10 @@ class UserStates:
         self._newcomer: Binding | None = None
         """The connection that is logging in or resuming, and has not been sent the full state yet."""
 
-    def plugins_changed(self, former: PluginTable) -> list[int]:
-        """Return the connected users if the new plugins share different fields, and otherwise nothing."""
+    def differ_from(self, former: PluginTable) -> bool:
+        """Whether the current plugins share other fields of users than `former`."""
         old, new = former.kind_of_user(), self._dispatcher.plugins.kind_of_user()
-        if not (old.shared or new.shared) or shared_form(old) == shared_form(new):
-            return []
-        return [session.user for session in self._sessions.all() if session.binding is not None]
+        return bool(old.shared or new.shared) and shared_form(old) != shared_form(new)
 
     def publish(self, kind: Kind, change: SharedChange) -> None:
         """Send a change to the user's clients."""

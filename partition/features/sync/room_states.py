@@ -63,8 +63,8 @@ class RoomStates:
                     room.viewers[session].sent_ack = 0
                 self._store.fast_changed(room.object, {})
 
-    def plugins_changed(self, former: PluginTable) -> list[int]:
-        """Reset the caches, and return the objects of the rooms whose full state has a new shape."""
+    def plugins_changed(self, former: PluginTable) -> set[str]:
+        """Reset the caches, and return the kinds of rooms whose full state has a new shape."""
         plugins = self._dispatcher.plugins
         changed = {
             name
@@ -74,7 +74,7 @@ class RoomStates:
         for room in self.rooms.with_objects():
             room.fast = room.updates = None  # they refer to the old classes
             self._store.fast_changed(room.object, {})
-        return [room.object for room in self.rooms.with_objects() if room.kind in changed]
+        return changed
 
     # --- stored fields ---
 

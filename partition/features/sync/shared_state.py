@@ -8,8 +8,6 @@ Invariant: a connection gets the full state before any change of it, and never t
 
 from __future__ import annotations
 
-import itertools
-
 from msgspec import Struct
 
 from connserver.cluster.messages import OutputKind
@@ -22,15 +20,13 @@ from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
 from partition.features.state_events import StateEvent
 from partition.features.sync.full_state import FullStates
+from partition.features.sync.outdated_states import OutdatedStates
 from partition.features.sync.room_states import RoomStates
 from partition.kernel.signals import Signal
 from partition.kernel.turn import TurnBuilder
 from partition.messages.pending_requests import RequestSource
 from partition.objects.schema.kinds import Kind
 from partition.objects.shared_change import SharedChange, combined
-
-REFRESHED_PER_TICK = 256
-"""How many rooms and users are sent their full state per tick after a change of plugins."""
 
 
 class _Newcomer(Struct, frozen=True):
@@ -59,6 +55,7 @@ class SharedState:
         room_states: RoomStates,
         user_states: UserStates,
         rates: InitialStateRates,
+        outdated: OutdatedStates,
         turn: TurnBuilder,
     ) -> None:
         self.watched_changed: Signal[[list[int]]] = Signal()
@@ -69,6 +66,7 @@ class SharedState:
         self._room_states = room_states
         self.user_states = user_states
         self.rates = rates
+        self._outdated = outdated
         self._turn = turn
         self._changes: dict[int, list[SharedChange]] = {}
         """What has changed since the last output, by object."""
@@ -76,8 +74,6 @@ class SharedState:
         """The newcomers since the last output."""
         self._broadcasts: list[StateEvent] = []
         """The changes of the game's states since the last output."""
-        self._outdated: dict[int, None] = {}
-        """The objects of rooms and users whose clients still have the state that older plugins shared."""
         self._send_all = self._send  # `postpone` requires the same function each time
         outcomes.shared_changed.connect(self._changed)
 
@@ -158,7 +154,7 @@ class SharedState:
             change = combined(several)
             kind = self._dispatcher.plugins.kinds.of_image(change.image)
             room = self._rooms.of_object(oid)
-            if oid in self._outdated:
+            if oid in self._outdated.objects:
                 self._refresh(oid)
             elif kind is not None and not issubclass(kind.cls, RoomObject):
                 self.user_states.publish(kind, change)
@@ -204,23 +200,24 @@ class SharedState:
 
     def plugins_changed(self, former: PluginTable) -> None:
         """Resend the full state wherever the new plugins share different fields."""
-        changed = self._room_states.plugins_changed(former) + self.user_states.plugins_changed(former)
-        self._outdated.update(dict.fromkeys(changed))
+        room_kinds = self._room_states.plugins_changed(former)
+        self._outdated.add(room_kinds, has_users=self.user_states.differ_from(former))
         self.refresh_some()
 
     @property
     def is_outdated(self) -> bool:
         """Whether `refresh_some` has something to do."""
-        return bool(self._outdated)
+        return self._outdated.has_work
 
     def refresh_some(self) -> None:
         """Send the full state for a batch of outdated objects."""
-        for oid in list(itertools.islice(self._outdated, REFRESHED_PER_TICK)):
+        for oid in self._outdated.next_batch():
             self._refresh(oid)
+        self._outdated.end_if_done()
 
     def _refresh(self, oid: int) -> None:
         """Send the full state to all clients that see an object."""
-        self._outdated.pop(oid, None)
+        self._outdated.objects.pop(oid, None)
         self._turn.logs_outputs = True
         room = self._rooms.of_object(oid)
         if room is not None:

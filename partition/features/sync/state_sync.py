@@ -7,6 +7,7 @@ from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
 from partition.features.sync.datagrams import Datagrams
 from partition.features.sync.following import FollowedFields
+from partition.features.sync.outdated_states import OutdatedStates
 from partition.features.sync.publishing import Publishing, TickUpdates
 from partition.features.sync.room_states import RoomStates
 from partition.features.sync.room_values import RoomValues
@@ -29,8 +30,9 @@ class StateSync:
         self.room_states = RoomStates(rooms, core.dispatcher, turn)
         self.user_states = UserStates(core.sessions, core.states, core.dispatcher, turn)
         self.initial_state_rates = InitialStateRates(router, turn, core.host.uncommitted_bytes)
+        self.outdated = OutdatedStates(core)
         self.shared = SharedState(
-            outcomes, self.room_states, self.user_states, self.initial_state_rates, turn
+            outcomes, self.room_states, self.user_states, self.initial_state_rates, self.outdated, turn
         )
         core.states.events.sending.connect(self.shared.broadcast)
         self.tick_updates = TickUpdates(self.room_states, turn)
