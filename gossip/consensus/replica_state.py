@@ -257,6 +257,8 @@ class ReplicaState:
         self.barriers: deque[tuple[int, int]] = deque()  # (number, the worker's token)
         self.barrier_seen: Barrier = NO_BARRIER
         """On a backup: the primary's latest barrier, which PrepareOk echoes."""
+        self.archive_check: tuple[int, Barrier] | None = None
+        """An op of the archive that is beyond the log, and the barrier that began when it was first seen."""
         self.heartbeat_due = False
         self.ack_due = False
         self.disk_full = False

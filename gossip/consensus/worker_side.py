@@ -212,6 +212,20 @@ class WorkerSide(ReplicaState):
             self.barriers.append((self.barrier, token))
             self.mark()
 
+    def confirm_archive_ahead(self, op: int, now: float) -> bool:
+        """Whether the archive's `op`, which is beyond this primary's log, cannot stem from a later primary.
+
+        That takes a barrier from after `op` was first seen (rule 6), so the caller has to ask again.
+        """
+        self.now = now
+        if self.archive_check is None or self.archive_check[0] != op:
+            self.barrier += 1
+            self.archive_check = op, (self.host.generation, self.barrier)
+            self.mark()
+        _, barrier = self.archive_check
+        answers = [peer.last_ok for peer in self.peers.values()]
+        return not answers or any(answer is not None and answer.barrier >= barrier for answer in answers)
+
     def pass_barriers(self, number: int) -> None:
         """Release the barriers up to `number`, which a backup has acknowledged in this view (rule 6)."""
         self.barrier_passed = max(self.barrier_passed, number)

@@ -182,7 +182,7 @@ class Replication:
     def _set_targets(self, now: float) -> None:
         """Give each replica its target configuration. The primaries carry out the reconfigurations."""
         for group, replica in list(self.host.replicas.items()):
-            if self._is_unused(replica) and replica.era == FIRST_ERA:
+            if replica.leads and self._is_unused(replica) and replica.era == FIRST_ERA:
                 self.host.begin_era(group, now, split_base_op(group), (SPLIT_ERA - 1, replica.view))
             if group in self._wanted:
                 self.host.set_target_config(group, self._wanted[group], now)
@@ -253,8 +253,9 @@ class Replication:
             return False
         replica = self.host.replicas.get(group)
         is_serving = replica is not None and group in self._placed  # a disk may hold more than is placed here
-        if replica is not None and is_serving and self._is_unused(replica):
-            self._continue_archive(replica, message, now)
+        if replica is not None and is_serving and self._continues_archive(replica, message, now):
+            self._attach_later.add(group)
+            return False
         if replica is None or not is_serving or replica.status not in SETTLED or message.era > replica.era:
             self._attach_later.add(group)
             return False
@@ -267,18 +268,24 @@ class Replication:
             self.host.attach(group, after, now, max(message.applied, after))
         return True
 
-    def _continue_archive(self, replica: Replica, message: Attach, now: float) -> None:
-        """Start a new group's log after the archive's last op, if the archive is ahead.
+    def _continues_archive(self, replica: Replica, message: Attach, now: float) -> bool:
+        """Whether the archive is ahead of a new group's unused log, which then restarts after its last op.
 
-        This restores a group that was created by a split when only PostgreSQL has survived.
+        This restores a group that was created by a split when only PostgreSQL has survived. A primary that
+        was replaced without noticing sees the same, and its new era would discard its successor's entries.
+        A backup's worker waits too, because its replica may become the primary.
         """
-        if message.applied > replica.log.head:
+        is_of_ended_era = SPLIT_ERA <= message.era < replica.era
+        if not self._is_unused(replica) or message.applied <= replica.log.head or is_of_ended_era:
+            return False
+        if replica.leads and replica.confirm_archive_ahead(message.applied, now):
             above = max(message.era, replica.era) - 1, replica.view
             self.host.begin_era(replica.group, now, message.applied, above)
+        return True
 
     def _is_unused(self, replica: Replica) -> bool:
-        """Whether this node leads a group that is created by a split and still has an empty log."""
-        is_new = replica.group >= self._initial_groups and replica.leads
+        """Whether this replica's group is created by a split, and its log is still empty."""
+        is_new = replica.group >= self._initial_groups
         return is_new and replica.log.head in (0, split_base_op(replica.group))
 
     def _send_role(self, worker: WorkerProcess) -> None:

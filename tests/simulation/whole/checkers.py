@@ -74,6 +74,7 @@ class WholeCheckers(Checkers):
     def add_group(self, group: GroupId) -> None:
         """Follow the log of a group that a split will create."""
         self.truth[group] = {}
+        self._states[group] = [{}]
         self.eras[group] = [NewEra(1, 0)]
         self.folded[int(group)] = CommittedState()
 
