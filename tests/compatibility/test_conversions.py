@@ -106,7 +106,7 @@ from connserver.config import load_cluster
 from connserver.testing import TestWorld
 from partition.versions.version_manager import new_version_manager
 
-group = TestWorld([], partitions=1)._cluster.groups[0]
+group = TestWorld([], 1)._cluster.groups[0]
 versions = new_version_manager(load_cluster(Path("cluster.toml")), Path("old").absolute(), 0)
 versions.load_from(group.store)
 versions.store_plugin_set(group.store, group.system_objects)
