@@ -280,7 +280,7 @@ class WorkerLink:
                     # may be lower than before: a new era of the group begins with lower ops
                     self._last_op = message.op
                     self._out.append(DeliverOutputs(self.group, message))
-            case StreamOpened() if self.state is LinkState.OPENING and message.attempt in (0, self.attempt):
+            case StreamOpened() if self.state is LinkState.OPENING and message.attempt == self.attempt:
                 self._opened(message.groups, now)
             case WrongGrant():
                 self._close(now)

@@ -61,10 +61,8 @@ def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
     if not name or kind == "user":
         return oid, name
     details = admin.call(ListKinds(group=admin.groups.of(oid))).details
-    if details is not None:
-        stored = details.renamed.get(kind, kind)
-        oid = named_id("user" if stored == details.user else stored, name)
-    return oid, name
+    stored = details.renamed.get(kind, kind)
+    return named_id("user" if stored == details.user else stored, name), name
 
 
 def as_id(admin: Admin, text: str) -> str:

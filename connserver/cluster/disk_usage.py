@@ -1,6 +1,6 @@
 """What a host's storage process measures, as it appears in `status`.
 
-It travels as the entry USAGE of the supervisor's `StorageState`, which earlier releases pass on unread.
+It travels as the entry USAGE of the supervisor's `StorageState`.
 """
 
 from __future__ import annotations

@@ -30,10 +30,9 @@ def depends_on_archive(group: GroupStatus, stopping: Collection[str]) -> bool:
         return False  # the nodes' disks can restore it
     if {*stopping}.isdisjoint(group.replicas):
         return False
-    ready = {member.node for member in group.members if member.ready}
-    # `down` also stops the clusters of 0.6.0, which report only `ready`.
-    if not group.loaded and not ready:
+    if not group.loaded:
         return False  # no worker has a copy that the stop could end
+    ready = {member.node for member in group.members if member.ready}
     keeps_majority = 2 * len(ready.difference(stopping)) > len(group.replicas)
     return not keeps_majority
 

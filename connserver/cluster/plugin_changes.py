@@ -112,7 +112,7 @@ class ChangeRecords:
     ) -> None:
         self._digests = digests
         self._copies = [(group, each) for group in stored for each in stored[group] if each.plugin == plugin]
-        # A repaired folder, or a command of release 0.8.0, replaces a version without a record.
+        # A version can lack a record, for example if it comes from a repaired folder.
         self.applied = {
             group: each
             for group, each in self._copies

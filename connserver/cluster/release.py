@@ -20,7 +20,7 @@ from connserver.transport.chunks import CHUNK_FORMAT
 
 @cache
 def release() -> str:
-    """Return the release identifier, VERSION+HASH. Releases up to 0.5.0 all give 0.1.0 as their version."""
+    """Return the release identifier, VERSION+HASH."""
     definitions = [f"{name}: {_describe(getattr(messages, name))}" for name in sorted(messages.__all__)]
     text = "\n".join([str(WIRE_VERSION), CHUNK_FORMAT, *definitions])
     return f"{__version__}+{blake2b(text.encode(), digest_size=4).hexdigest()}"

@@ -151,7 +151,6 @@ WarningAlertName = Literal[
 ]
 AlertName = CriticalAlertName | WarningAlertName
 ReportedAlertName: TypeAlias = Extensible[AlertName | Literal[""]]
-"""Earlier releases send no name."""
 STORAGE: Final = "storage"
 """The role and name of the process that runs or monitors PostgreSQL."""
 LAST_LINE: Final = "; last log line: "

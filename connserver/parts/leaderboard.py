@@ -83,9 +83,9 @@ class Leaderboard(Part):
 
         players: list[str] = []
         scores: list[int] = []
-        shown: list[str] = []  # display names; boards of earlier releases have none
+        shown: list[str] = []  # display names; a stored board can lack them
         pictures: list[str] = []
-        times: list[float] = []  # each score's `sent_at`; boards from before 0.6.0 have none
+        times: list[float] = []  # each score's `sent_at`; a stored board can lack them
 
     @part.kind("door", undo="skip")
     class _Filter(Object):
@@ -219,7 +219,7 @@ class Leaderboard(Part):
             return
         if is_overtaken(ctx, sent_at, me.cleared_at):
             return  # the cutoff may be from before a removal
-        # During a reload, the board's size can differ from the filter's. Earlier releases omit `places`.
+        # During a reload, the board's size can differ from the filter's. A stored call can lack `places`.
         answer: Any = result.value or {}
         me.last = answer.get("result")
         me.places = answer.get("places", self._places)

@@ -9,7 +9,7 @@ A player could shed a block or a report by deleting the account and logging in a
 therefore replace the name with a pseudonym for a year, and the index stays under that pseudonym to give them
 the name back if it returns. Both changes pass through the eraser, so they reach a holder in order.
 
-Holders that release 0.3.0 has stored are not registered. The *backfill* lets every holder register its
+Stored holders can be unregistered. The *backfill* lets every holder register its
 players. It runs once, when the index is first needed, and again after any step of this module has failed.
 """
 

@@ -160,7 +160,7 @@ class RoomList(Part):
 
     @part.internal("probe")
     def _probe(self, ctx: Context, me: Object) -> None:
-        """The caller gets `not_found` if the room has ended, or is a private one that 0.7.0 has listed."""
+        """The caller gets `not_found` if the room has ended, or is a private one in a stored list."""
         if ctx._is_private(me):
             raise ClientError("not_found", f"{me.named} is private")
 

@@ -219,18 +219,9 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
     file = folder / FILE
     try:
         document = json.loads(system.read_file(file))
-        version, nodes = document["version"], document["nodes"]
-        if "level" in document:  # releases without feature levels wrote another form
-            return {str(node): from_text(text) for node, text in nodes.items()}
-    except FileNotFoundError:
-        version = "an earlier version"
+        return {str(node): from_text(text) for node, text in document["nodes"].items()}
     except (OSError, ValueError, TypeError, KeyError, AttributeError, StopIteration) as error:
         raise ClusterError(f"{file} cannot be read: {type(error).__name__}: {error}") from None
-    raise ClusterError(
-        f"this is version {release()} of ConnServer, and the cluster runs {version}, which is incompatible "
-        "with it. This upgrade requires stopping the whole cluster: run `cs-cluster down` on all machines, "
-        "then `cs-cluster up`"
-    )
 
 
 def read_refusal(folder: Path) -> str:
@@ -244,6 +235,7 @@ def read_refusal(folder: Path) -> str:
 def write_settings(folder: Path, nodes: Mapping[str, ClusterConfig], refusal: str = "") -> None:
     """Replace the settings file atomically."""
     texts = {node: to_text(without_secrets(config)) for node, config in nodes.items()}
+    # The commands of 0.9.0 read this file for a rollback, and refuse one without `version` or `level`.
     document = {"version": release(), "level": KNOWN, "nodes": texts, "refusal": refusal}
     replace_file(folder / FILE, json.dumps(document, indent=1) + "\n", sync=False)
 

@@ -14,16 +14,9 @@ from connserver.cluster.admin_api.objects import ListObjects, ObjectPage, Stored
 from connserver.errors import ClusterError
 from connserver.limits import ADMIN_FORWARD_MS
 from connserver.protocol.ids import Groups, parse_oid
-from connserver.protocol.records import Record, convert, replace
+from connserver.protocol.records import replace
 
 DEFAULT_ROWS: Final = 100
-
-
-class _WorkerPage(Record):
-    """An `ObjectPage` from a worker. On the last page, earlier releases send None as `next`."""
-
-    objects: list[StoredObject]
-    next: str | None = None
 
 
 class ObjectListing(Struct):
@@ -45,16 +38,16 @@ class ObjectListing(Struct):
     def add(self, group: int, node: str, result: object) -> ObjectPage | None:
         """Add the rows of a group. Returns the finished page, or None if the next group must be asked."""
         try:
-            page = convert(result, _WorkerPage)
+            page = self.request.parse_result(result)
         except ValueError as error:
             raise ClusterError(
                 f"the worker of group {group} on {node} returned no list of objects: {error}"
             ) from None
-        self.rows += page.objects[: self._missing_rows]
+        self.rows += page.rows[: self._missing_rows]
         self.groups = self.groups[1:]
         self.request = replace(self.request, after="")  # the following groups are read from their start
         if page.next or not self.groups:
-            return ObjectPage(self.rows, page.next or "")
+            return ObjectPage(self.rows, page.next)
         if self._missing_rows:
             return None
         return ObjectPage(self.rows, self.rows[-1].oid)  # this group has no more rows, but the next one may

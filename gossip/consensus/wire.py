@@ -17,7 +17,7 @@ from connserver.protocol.records import Meta, Number, Row, pack_record, record_r
 from gossip.consensus import protocol as p
 
 BUNDLE = 3
-"""The tag of a bundle. Bundles of the first releases had others."""
+"""The tag of a bundle."""
 NODE_NAME_CHARS = 64
 MAX_CACHED = 16
 """Cached message tuples: two of heartbeats and two of acknowledgements per peer, plus a few spare."""

@@ -27,7 +27,7 @@ class WorkerPages:
 
     def revoke_leases(self) -> None:
         """End the leases that a previous gossip process gave to workers that are still running."""
-        # The workers of a killed supervisor may use the disk, as those of 0.8.0 always do.
+        # The workers of a killed supervisor use the disk if it had no folder in memory.
         for folder in {self._folder, self._locations.node_dir(self._node)}:
             revoke_leases(folder)
         if is_memory_folder_lost(self._locations.cluster_dir):

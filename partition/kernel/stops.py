@@ -51,7 +51,7 @@ class Maintenance(Record):
     return_s: float
     until: float = inf
     closure: Closure | None = field(default_factory=Closure)
-    """None unless the game's own gate is closed. The default is for release 0.8.0, which records no cause."""
+    """None unless the game's own gate is closed. The default is for a stored stop that records no cause."""
 
 
 class StoredStops(StoredRecord):
@@ -80,7 +80,7 @@ class Stops:
     def load(self, known_times: Iterable[float]) -> None:
         """Add the stop that ends now.
 
-        Release 0.6.0 stored no record. Its stop began at the latest of `known_times`, at which the group
+        If the data lacks the record, the stop began at the latest of `known_times`, at which the group
         was running. Without one, every expiry starts over.
         """
         now = self._loaded_at = self._turn.now

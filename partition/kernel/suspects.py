@@ -76,7 +76,7 @@ class Suspect(Struct, frozen=True):
 
     @property
     def is_recent(self) -> bool:
-        """False once its handler has proved to work. That resets `op`, as 0.8.0 refuses new fields."""
+        """False once its handler has proved to work. That resets `op`."""
         return self.op != 0
 
     def fields(self) -> dict[str, Any]:

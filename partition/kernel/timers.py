@@ -39,9 +39,9 @@ class Timer(Struct, frozen=True):
     """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`.
 
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
-    `ancestry`: see `partition.kernel.handlers.ancestry`. It is 0 in timers from before feature level 10.
+    `ancestry`: see `partition.kernel.handlers.ancestry`. A stored timer can lack it.
     `is_paid`: a payment has set it, so its run is a payment too, which an undo keeps.
-    `origin`: see `Caller.origin`. It is 0 in timers from before feature level 11.
+    `origin`: see `Caller.origin`. A stored timer can lack it.
     """
 
     oid: int

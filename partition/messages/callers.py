@@ -15,7 +15,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
     see `http_results`. `source` stands in for `user` in the history; see `Interceptor.with_source`.
-    For `ancestry`, see `partition.kernel.handlers.ancestry`. Release 0.8.0 drops the `payment`.
+    For `ancestry`, see `partition.kernel.handlers.ancestry`.
     `origin` is the `player_tag` of the caller that set the timer from which this work follows.
     """
 
@@ -44,7 +44,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
 
     @property
     def begun_payment(self) -> Payment | None:
-        """The `payment`, also for a call of release 0.8.0 that follows from a webhook in the ledger."""
+        """The `payment`, also if a stored call lacks it but follows from a webhook in the ledger."""
         if self.payment is None and self.http and self.ancestry:  # no other HTTP request has an ancestry
             return Payment(stage="webhook")
         return self.payment

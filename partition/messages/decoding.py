@@ -132,7 +132,7 @@ def read_operation(body: bytes) -> Operation:
 
 
 def _legacy(body: bytes) -> Operation | None:
-    """Decode an operation from before release 0.3.0 whose format has since changed."""
+    """Decode a stored operation whose tag now has another format."""
     stored: Any = msgspec.msgpack.decode(body)
     op = stored.get("op") if isinstance(stored, dict) else None
     try:

@@ -58,7 +58,7 @@ def archived_reserved_ids(connection: BoundedConnection) -> int:
 
 
 def add_missing_eras(connection: BoundedConnection) -> None:
-    """Record the groups' eras in data of release 0.8.0 or earlier, so that they notice a recovery."""
+    """Record the groups' eras in data that lacks them, so that they notice a recovery."""
     recorded = {from_bigint(oid) for oid, *_ in connection.execute(READ_KINDS, ([StoredEra.KIND],))}
     images = [StoredEra(group, era).image(first) for group, era, first in connection.execute(READ_ERAS)]
     write_images(connection, [image for image in images if image.oid not in recorded])

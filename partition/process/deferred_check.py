@@ -60,4 +60,4 @@ class DeferredCheck:
             if impact.harms:
                 log.error("plugins.harmful", reason=str(impact))
         found = replace(self._plan, result=result).describe()
-        self.findings = DeferredFindings(found.name, impacts=found.impacts or [], invisible=found.invisible)
+        self.findings = DeferredFindings(found.name, impacts=found.impacts, invisible=found.invisible)

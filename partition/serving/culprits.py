@@ -23,8 +23,7 @@ from connserver.util.addresses import is_limited
 from partition.kernel.suspects import QUARANTINE_THRESHOLD, Suspect, key_of
 
 CULPRIT: Final = 1 << 62
-"""Marks the first number of a culprit's source. The boots of gateways are smaller, so earlier releases store
-such a source without ever matching it."""
+"""Marks the first number of a culprit's source. The boots of gateways are smaller."""
 BY_PLAYER: Final = 1 << 60
 """Marks a run for a player's own request or input, as opposed to their timer or their room's tick."""
 

@@ -26,11 +26,6 @@ OPEN_TIMEOUT_S = 10.0
 RECEIPT_INTERVAL_S = 1.0
 """If no entry has carried the receipts for this long, they get an entry of their own."""
 
-MIN_RESEND_S = 1.0
-"""A gateway resends all its requests before it sends a probe. Those of release 0.5.0 can probe in between,
-so a probe counts only this long after the stream was opened.
-"""
-
 log = telemetry.get_logger(__name__)
 
 
@@ -99,7 +94,7 @@ class GatewayOutputs:
         """Resend what a newly connected gateway lacks. It has received all outputs through op `received`."""
         boot = stream.boot
         if stream.attempt > 1:
-            self.resending[boot] = ResentRequests(boot, self._group.turn, now)
+            self.resending[boot] = ResentRequests(boot, self._group.turn)
         self._group.gateway_connected(boot)
         missed_outputs = self._group.session_services.missed_outputs
         is_ahead_of_log = received > self._queue.commit  # the group has lost entries that had committed
@@ -126,7 +121,7 @@ class GatewayOutputs:
         """Stop tracking the gateways that have resent everything. No input may be waiting for its slice."""
         for boot, resent in list(self.resending.items()):
             stream = self._streams.of_gateway(boot)
-            if stream is None or stream.caught_up_at >= resent.opened_at + MIN_RESEND_S:
+            if stream is None or stream.is_caught_up:
                 resent.is_complete = True
                 if not is_needed(resent):
                     del self.resending[boot]

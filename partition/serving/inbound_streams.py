@@ -72,8 +72,8 @@ class InboundStream(Struct):
     """
     unacknowledged: deque[tuple[int, int]] = field(default_factory=deque)
     """(number, op) of outputs that the gateway has not acknowledged."""
-    caught_up_at: float = -inf
-    """When a probe last showed that everything the peer had sent has arrived."""
+    is_caught_up: bool = False
+    """Whether a probe has shown that everything the peer had sent has arrived."""
 
     def acknowledged(self, number: int) -> int:
         """The op of the last outputs that this number acknowledges; 0 if it acknowledges nothing new."""
@@ -127,7 +127,7 @@ class InboundStreams:
             if isinstance(message, StreamAck):
                 self._acknowledged(stream, message.acked)
             elif isinstance(message, StreamProbe) and message.last == stream.duplex.receiver.received:
-                stream.caught_up_at = now
+                stream.is_caught_up = True
         return None
 
     def hears(self, identity: bytes, now: float) -> None:

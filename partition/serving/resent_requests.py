@@ -24,8 +24,7 @@ _LOGINS = (int(RequestKind.LOGIN), int(RequestKind.RESUME))
 class ResentRequests:
     """The replies that the new stream of gateway `boot` carries or will carry, including those in `turn`."""
 
-    def __init__(self, boot: int, turn: TurnBuilder, opened_at: float) -> None:
-        self.opened_at = opened_at
+    def __init__(self, boot: int, turn: TurnBuilder) -> None:
         self.is_complete = False
         """Whether everything that the gateway resends has arrived."""
         self._boot = boot

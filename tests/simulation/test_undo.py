@@ -12,10 +12,9 @@ STRIDE = 2
 """Only every nth commit is tried here."""
 
 
-@pytest.mark.parametrize("is_transaction", [True, False], ids=["transaction", "during an upgrade"])
-def test_a_node_dies_before_each_commit_of_an_undo(is_transaction: bool) -> None:
+def test_a_node_dies_before_each_commit_of_an_undo() -> None:
     """Each side gets back what it gave, exactly once."""
-    hits = undo.run_without_crash(is_transaction).hits
+    hits = undo.run_without_crash().hits
     commits = [
         at
         for at, (_, name) in enumerate(hits, start=1)
@@ -23,4 +22,4 @@ def test_a_node_dies_before_each_commit_of_an_undo(is_transaction: bool) -> None
     ]
     assert len(commits) >= 10
     for number in commits[::STRIDE]:
-        undo.run_with_crash(number, trade.kill_node, is_transaction)
+        undo.run_with_crash(number, trade.kill_node)

@@ -90,7 +90,7 @@ class FakeWorker:
             sockets.send(self.socket, [identity, encode(WrongGrant(message.grant, self.grant))])
             return
         self._boots[identity] = message.boot
-        sockets.send(self.socket, [identity, encode(StreamOpened(self.grant))])
+        sockets.send(self.socket, [identity, encode(StreamOpened(self.grant, attempt=message.attempt))])
         self._duplexes[identity] = Duplex(
             self.grant, lambda data: sockets.send(self.socket, [identity, data]), time.monotonic()
         )

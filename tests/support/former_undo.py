@@ -1,4 +1,4 @@
-"""Builds the undos that were not transactions. An old release may have left one unfinished."""
+"""Builds the undos that were not transactions. Stored data can contain an unfinished one."""
 
 from typing import Any
 

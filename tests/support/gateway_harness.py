@@ -96,7 +96,8 @@ class Worker:
         message = decode(data)
         if isinstance(message, OpenStream):
             self._grant = message.grant
-            self._loop.call_soon(self._receive, encode(StreamOpened(self._grant)))
+            opened = StreamOpened(self._grant, attempt=message.attempt)
+            self._loop.call_soon(self._receive, encode(opened))
             return SendResult.YES
         if isinstance(message, Requests):
             columns = message.connections, message.kinds, message.sequences, message.bodies

@@ -64,7 +64,7 @@ class Origin(AdminRecord):
     directory: str = ""
     """The cluster's state directory."""
     level: int = 0
-    """The cluster's feature level, or 0 before release 0.8.0."""
+    """The cluster's feature level, or 0 if the backup does not record it."""
 
     @classmethod
     def here(cls, config: ClusterConfig, as_of: float | None = None) -> Origin:
@@ -291,7 +291,7 @@ def _web_path(folder: Path, entry: ZipInfo) -> Path:
 
 @contextmanager
 def open_attachments(file: Path) -> Iterator[Attachments | None]:
-    """Yield a backup's attachments, or None if an earlier release wrote it. ClusterError if damaged."""
+    """Yield a backup's attachments, or None if it has none. ClusterError if damaged."""
     from connserver.storage.backup_file import require_signature
 
     require_signature(file)

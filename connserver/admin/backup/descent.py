@@ -62,7 +62,7 @@ class Descent:
         seen = {cluster_id}
         while parent := self.find(cluster_id, "source") or self.find(cluster_id, "former"):
             cluster_id = parent.ending.cluster_id
-            if cluster_id in seen:  # wrong clocks can turn the marks of release 0.8.0 into a cycle
+            if cluster_id in seen:  # wrong clocks can turn successions derived from marks into a cycle
                 return
             seen.add(cluster_id)
             yield parent
@@ -88,7 +88,7 @@ class Descent:
 def _legacy_successions(
     entries: Sequence[Entry], recorded: Sequence[Succession], own_id: str
 ) -> Iterator[Succession]:
-    """Release 0.8.0 wrote only a mark, by its successor's clock. That is the next ID to have a file."""
+    """A stored restore can have only a mark, dated by its successor: the next ID to have a file."""
     explained = {(each.ending.cluster_id, each.time) for each in recorded}
     marks = []
     starts: dict[str, float] = {}

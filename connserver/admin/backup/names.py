@@ -9,7 +9,7 @@ Names say all that a restore must know to choose its files, so a listing is the 
     GAME-ID.d/POSITION-LABEL.mark                 a restore point
     GAME-ID.d/POSITION-CHANGE.change              a `MarkedChange` that follows that restore point
     GAME-ID.d/continuous                          says that the remote gets increments
-    GAME-descent.d/ID-POSITION-ID-END-CHAINS.ROLE a `Succession`, which release 0.8.0 ignores
+    GAME-descent.d/ID-POSITION-ID-END-CHAINS.ROLE a `Succession`
 
 `ID` is the beginning of the cluster ID. `connserver.storage.change_log` explains chains and positions.
 """
@@ -119,7 +119,7 @@ class MarkedChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ChangeFile(Entry):
-    """Belongs to the mark with the same time. It is a separate file, which release 0.8.0 ignores."""
+    """Belongs to the mark with the same time."""
 
     change: MarkedChange
 
@@ -130,7 +130,7 @@ class Mark(Entry):
 
     label: str
     change_files: tuple[ChangeFile, ...] = ()
-    """Filled in by `Catalog`. Restores and the marks of release 0.8.0 have none."""
+    """Filled in by `Catalog`. Restores have none, and other stored marks can lack them."""
 
     @property
     def changes(self) -> list[MarkedChange]:

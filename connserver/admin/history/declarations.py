@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from connserver.admin.players.part_kinds import PURCHASE_FIELDS
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
-from connserver.errors import ClusterError
 from connserver.world.places import split_place
 from partition.interface.objects import USER, Masking
 
@@ -39,8 +38,6 @@ class Declarations:
             declared = admin.call(ListKinds(group=group))
             details = declared.details
             merged.kinds |= declared.kinds
-            if details is None:
-                raise ClusterError(f"group {group} runs a release that is too old; upgrade it first")
             merged.instance_kinds.update(details.instance_kinds)
             merged.maps_with_floors |= details.maps_with_floors
             merged.user_kinds.add(details.user)

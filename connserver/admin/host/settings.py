@@ -111,7 +111,7 @@ def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig
             "change that, run `cs-cluster down`, then `cs-cluster up`"
         )
     local = replace(new, node=old.node, state_dir=old.state_dir)
-    if old.opt_outs is None:  # the supervisor of an earlier release would never restart for a safe default
+    if old.opt_outs is None:  # the safe defaults do not apply under `dev`
         local = replace(local, opt_outs=None)
     return without_secrets(with_safe_defaults(replace(config, local=local)))
 

@@ -89,7 +89,7 @@ def forecast_memory(admin: Admin, status: Status, sources: Sequence[int]) -> lis
 
 
 def _machines(admin: Admin, status: Status) -> dict[str, str]:
-    """The first node of each node's machine. A node of release 0.7.0 does not report that."""
+    """The first node of each node's machine. cluster.toml decides until a supervisor has reported it."""
     first_on_host = {node.host: node.name for node in reversed(admin.config.nodes)}
     configured = {node.name: first_on_host[node.host] for node in admin.config.nodes}
     return {node.name: node.machine or configured.get(node.name, node.name) for node in status.nodes}

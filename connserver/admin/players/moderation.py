@@ -56,7 +56,7 @@ class Case(AdminRecord, Generic[TimeT]):
     name: str
     count: int
     reports: list[Report[TimeT]]
-    said: list[str] = field(default_factory=list)  # an earlier release has them only in the reports
+    said: list[str] = field(default_factory=list)
 
 
 class Cases(AdminRecord):
@@ -192,7 +192,7 @@ def _read_cases(admin: Admin) -> Iterator[Case[str]]:
                 reports = [
                     Report(each.by, each.because, iso_time(each.at), each.said) for each in case.reports
                 ]
-                yield Case(case.name, case.count, reports, case.said or (reports[-1].said if reports else []))
+                yield Case(case.name, case.count, reports, case.said)
             after = page.next
             if not after:
                 break

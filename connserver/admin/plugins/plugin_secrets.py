@@ -131,7 +131,6 @@ def _call_all_groups(
             show(f"group {group + 1} of {len(admin.groups)}")
             # The first answer counts: a repeated removal finds nothing.
             results.setdefault(group, _call_through_failover(admin, request_for(group)))
-        admin.check_stamp(uses_settings=False)  # workers check no stamps until an upgrade is finished
 
     try:
         admin.with_stamp(call_all)

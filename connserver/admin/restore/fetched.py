@@ -16,7 +16,7 @@ class LaterUpdate(AdminRecord):
 
 
 class Fetched(AdminRecord):
-    """Where a backup came from. A single file has no `cluster_id`, and before release 0.7.0 no `time`.
+    """Where a backup came from. A single file has no `cluster_id`, and can lack `time`.
 
     `cluster_id` is that of the source's newest data, which a restore supersedes, whatever its moment.
     `endings` has that data and the branches that --cluster-id rejects. `domain` is the one that it served.

@@ -35,8 +35,8 @@ class Order(Struct, frozen=True, kw_only=True):
     * `leader`: a node of the machine that loads the backup.
     * `initial_groups`, `firsts`: the setting `partition_groups`, and the groups including splits.
     * `leave_out`: the values of --leave-out.
-    * `former_groups`: the number of the present groups; release 0.8.0 leaves it out.
-    * `source`: where the backup came from; release 0.8.0 leaves it out.
+    * `former_groups`: the number of the present groups. A stored order can lack it.
+    * `source`: where the backup came from. A stored order can lack it.
     * `new_from`: for a machine without game data, what the command has selected, so that it can be repeated.
       Such a restore replaces nothing, and leaves the start to its caller.
     * `needs_ledger`: whether to give up if the database lacks entries of the ledger that the logs have.

@@ -36,7 +36,7 @@ class RestorePreview(AdminRecord):
     """Whether the saved present data would lack acknowledged changes."""
     ledger: ReplayPlan = field(default_factory=ReplayPlan)
     code: tuple[str, ...] = ()
-    """See `Contents`. A server with release 0.8.0 sends only `plugins`."""
+    """See `Contents`."""
     replaces_data: bool = True
 
 
@@ -62,8 +62,7 @@ def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
     yield f"It has {counted(preview.objects, 'object')}{comparison}."
     if preview.groups > 1:
         yield f"The game runs with {preview.groups} partition groups."
-    versions = [f"{name} {version}" for name, version in preview.plugins.items()]
-    if plugins := ", ".join(preview.code or versions):
+    if plugins := ", ".join(preview.code):
         yield f"The plugins return to their code of that moment: {plugins}. Their directories do not change."
     since = "since then"
     if source.time is not None and source.time <= now:  # a wrong clock can date a backup in the future

@@ -79,7 +79,6 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         actions=[] if plan.area else [changes[0].action.bytes for changes in plan.undone],
         reversals=reversals,
         operator=admin.operator.name,
-        is_transaction=True,
     )
     try:
         admin.call(request)

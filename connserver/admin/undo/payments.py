@@ -62,7 +62,7 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
 def payments_among(history: HistoryReader, actions: Collection[UUID]) -> set[UUID]:
     """Select the payments, and the runs of timers that were set by a payment or by such a run.
 
-    From `FeatureLevel.RESTORES` on, these runs have the ID of a payment. Earlier ones must be traced.
+    These runs have the ID of a payment. The history can also have runs without one, which must be traced.
     """
     return _trace(history, actions, RUNS_PER_QUERY, known=set())
 

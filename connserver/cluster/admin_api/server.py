@@ -83,7 +83,6 @@ def parse_request(
     """Check the arguments of a command and return its request. ValueError names the invalid argument.
 
     `group` is the group for which the request was forwarded, since the sender may leave that argument out.
-    An optional argument that is None counts as absent, because earlier releases send it that way.
     """
     flag = _FLAGS.get(command, "")
     is_flagged = bool(flag) and parse_argument(flag, arguments.get(flag), bool | None)
@@ -100,7 +99,7 @@ def parse_request(
     values = {
         field.name: parse_argument(field.encode_name, arguments.get(field.encode_name), field.type)
         for field in fields
-        if field.required or arguments.get(field.encode_name) is not None
+        if field.required or field.encode_name in arguments
     }
     return request_type(**values)
 

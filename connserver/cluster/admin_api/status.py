@@ -180,8 +180,8 @@ class GroupStatus(GroupSummary, kw_only=True):
     """The nodes whose workers have its state in memory."""
     checkpoints: list[str] = fallback([])
     """The nodes that have a checkpoint of it."""
-    needs_recovery: bool | None = fallback(None)
-    """Whether a replica asks for `cs-cluster recover`. None if one of release 0.6.0 does not say."""
+    needs_recovery: bool = fallback(False)
+    """Whether a replica asks for `cs-cluster recover`."""
 
 
 class StorageSummary(AdminRecord):

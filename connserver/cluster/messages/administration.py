@@ -20,7 +20,7 @@ class AdminRequest(Row, tag=50):
 class AdminReply(Row, tag=51):
     """The result of a request. If `error` is not empty, it says what to do.
 
-    `code`: the `ClusterError.code` of the error. Release 0.6.0 sends none for a plain ClusterError.
+    `code`: the `ClusterError.code` of the error.
     """
 
     number: int

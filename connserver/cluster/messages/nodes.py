@@ -114,7 +114,7 @@ class GroupPosition(Row):
     * `nodes`: the group's members in this view, as far as the replica knows.
     * `waits`: what blocks a move to other nodes, once the move has taken long.
     * `full`: the limit that its log has reached, or "".
-    * `needs_recovery`: `problem` asks for `cs-cluster recover`. None up to release 0.6.0.
+    * `needs_recovery`: `problem` asks for `cs-cluster recover`.
     """
 
     group: Number
@@ -337,9 +337,9 @@ class NodeRecord(Row):
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
     * `archive`: the newest replacement of the database that it knows.
     * `notifier`: the latest report of its host's notifier.
-    * `checks`: None in release 0.6.0.
+    * `checks`: the results of its tests of itself (`gossip.routing.checks`).
     * `archive_proposal`: the latest one that it has accepted (`gossip.archive_choice`).
-    * `machine`: None in release 0.7.0, and until its supervisor has reported.
+    * `machine`: None until its supervisor has reported.
     """
 
     node: str

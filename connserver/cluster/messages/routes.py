@@ -73,7 +73,7 @@ class GatewayReport(Row, tag=42):
     * `problem`: why the gateway is not serving, or "".
     * `advice`: what to change so that recently rejected clients can connect.
     * `release`, `level`: its version, and the highest feature level that it supports.
-    * `busy_percent`, `is_busy`: see `connserver.runtime.utilization`. Release 0.7.0 reports neither.
+    * `busy_percent`, `is_busy`: see `connserver.runtime.utilization`.
     """
 
     name: Text

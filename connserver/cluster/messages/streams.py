@@ -127,14 +127,14 @@ class Closing(Record):
 class LoginRequest(Record, kw_only=True, omit_defaults=True):
     """The body of `RequestKind.LOGIN`. HTTP requests and repeated logins have only the fields before `next`.
 
-    * `address`: the client's address, for `ctx.address`. Gateways of earlier releases omit it.
+    * `address`: the client's address, for `ctx.address`.
     * `other_names`: alternative forms of the user's name, for OTHER_NAME.
     * `until`, `claims`: the expiry and the claims of the user's token.
     * `proof`: the credentials to check, if a plugin is the login provider.
     * `build`: the build number from the client's `hello`.
     * `next`: the digest of the secret with which the client can resume the session on another connection.
     * `message`: the login message to reply to. Without it, the login is implicit.
-    * `arrived`: when the gateway received it, in Unix seconds. Gateways of earlier releases omit it.
+    * `arrived`: when the gateway received it, in Unix seconds.
     * `line`: whether the client waits in line for any time, and wants to know its place.
     """
 
@@ -220,7 +220,7 @@ class StreamOpened(Row, tag=11):
     """Confirms that the worker holds this grant. Both directions start at number 1.
 
     * `groups`: the first partition of each group that the worker knows; empty until the first split.
-    * `attempt`: copied from the `OpenStream`; 0 from a worker of an earlier release.
+    * `attempt`: copied from the `OpenStream`.
     """
 
     grant: int

@@ -137,7 +137,7 @@ class Identities(Part):
             return self._claim(ctx, me, remaining, calling_device(ctx), switch, move)
         device = device or calling_device(ctx)
         record = self._records.ensure(ctx, me)
-        is_claimed = remaining is None  # release 0.3.0 has stored this call, and recorded no claims
+        is_claimed = remaining is None  # a stored call can lack `remaining`, and then has no claim
         if not remaining and identity in record.linking:
             record.linking.remove(identity)
             is_claimed = True

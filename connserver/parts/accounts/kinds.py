@@ -69,7 +69,7 @@ class AccountName(Object):
     """The wrong passwords from the owner's devices, by device."""
     network_failures: dict[str, Failures] = sensitive({})
     """All other wrong passwords, by `throttle.network_tag`."""
-    # Only release 0.3.0 counted wrong passwords in these two fields.
+    # Stored accounts can have counts of wrong passwords in these two fields.
     wrong: int = 0
     wait_until: float = 0.0
 

@@ -64,7 +64,7 @@ class Activity(Object):
 
 
 class Evidence(Part):
-    """Keeps each player's `Activity`. Release 0.3.0 stored the lines in the conduct instead."""
+    """Keeps each player's `Activity`. Stored data can have the lines in the conduct instead."""
 
     _Activity = Activity
 

@@ -173,7 +173,7 @@ class Reports(Part):
 
     @part.internal("accuse")
     def _file_directly(self, ctx: Context, me: Object, by: str, because: str) -> None:
-        """Complete a report that release 0.3.0 has sent to the reported player."""
+        """Complete a stored report that is addressed to the reported player."""
         report = Report(by=by, because=because, at=ctx.now, said=self._evidence.recent_lines(ctx, me))
         ctx.call(self._queue(ctx), self._file_report, player=me.named, report=report)
 

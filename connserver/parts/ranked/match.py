@@ -35,7 +35,7 @@ LONG_OUTAGE_S: Final = 120.0
 RETURN_S: Final = 20.0
 """After an outage, a player who still appears to be connected after this long has returned."""
 FORMER_DOWNTIME_ORIGIN: Final = 1e11
-"""Matches that release 0.5.0 has stored count their downtime from this value."""
+"""A stored match can count its downtime from this value."""
 MAX_SEPARATE_FORFEITS: Final = 16
 """More teams that forfeit at the same instant are rated together, to stay within a handler's time limit."""
 

@@ -160,7 +160,7 @@ class Boards(Part):
         """Move a player's row from the key `former` to the key `place`, and return the board's epoch.
 
         The moves and removals of a row have the same result in any order. `score` is the player's total, and
-        `given` the score that was submitted. `has_then` marks a call that a release before 0.6.0 has stored.
+        `given` the score that was submitted. `has_then` occurs only in stored calls.
         """
         player = place[2]
         was_just_created = not me.season

@@ -355,7 +355,7 @@ class Ranking(Part):
         score: int,
         sent_at: float = 0.0,
     ) -> None:
-        """The `then` of a move that a release before 0.6.0 has stored."""
+        """Stored moves can name this as their `then`."""
         if not result.ok:
             board = self._boards.board(ctx, season)
             row: dict[str, Any] = {"place": place, "score": score, "shown": shown, "picture": picture}
@@ -520,7 +520,7 @@ class Ranking(Part):
     def _on_paid_by_board(
         self, ctx: Context, me: Object, result: Result, player: str, place: int, score: int
     ) -> None:
-        """The `then` of a prize that a board of release 0.3.0 has sent directly to its winner."""
+        """The `then` of a stored prize that a board has sent directly to its winner."""
         if self._must_retry(ctx, result, player, place):
             timer = ctx.timer(f"prize-{place}")
             timer.set(self._award_again, after_s=MAX_RETRY_DELAY_S, player=player, place=place, score=score)

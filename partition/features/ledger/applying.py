@@ -34,7 +34,7 @@ MAX_TIMEOUTS: Final = 3
 MAX_DECISION_TIMEOUTS: Final = 100
 """A listed payment can wait for an operator, but a listed password change lets a thief in."""
 KICK: Final = "kick"
-"""The reference with which release 0.8.0 has recorded a kick. A restore revokes all sessions anyway."""
+"""The reference of a stored entry that records a kick. A restore revokes all sessions anyway."""
 NO_DETAILS: Final = (
     "its request has expired, was erased or was never recorded; have its provider resend it, or else credit "
     "or refund it by hand"

@@ -137,7 +137,7 @@ class StoredOpening(StoredRecord):
 
 
 class LegacySearch(StoredRecord):
-    """All open rooms of one search, as stored before release 0.3.0: room → [free, sent]."""
+    """All open rooms of one search in one stored object, which is only read: room → [free, sent]."""
 
     KIND: ClassVar[str] = "cs.room.search"
 

@@ -66,7 +66,7 @@ class Views:
         view = request.view
         source = request.source
         if not user and (named := self._sessions.get(request.session)) is not None:
-            user = named.user  # from release 0.3.0
+            user = named.user
         for session in self._sessions.of_user(user):
             if session.view != view:
                 self._sessions.set_view(session, view)

@@ -1,7 +1,7 @@
 """The worker's side of `cs-cluster undo`. `connserver.admin.undo` makes the plans that it executes.
 
 * `undos` starts an undo exactly once, `undo_transactions` takes it from object to object, and `writes`
-  changes each of them. `two_phase_undos` completes those that earlier releases have begun.
+  changes each of them. `two_phase_undos` completes the stored ones that use no loans.
 * The rules are pure, and the planner applies them too. `reversal` merges the reverse of a change into an
   object's fields, `links` checks that they stay consistent, and `steps` checks it again when the undo runs.
   `tiles` reverses a change of a map's chunk.

@@ -1,8 +1,8 @@
-"""Executes an `Undo`, the form without loans that release 0.5.0 and earlier ones begin.
+"""Executes an `Undo`, the form of an undo that uses no loans.
 
-Their data can contain an unfinished one, which must still complete. It first takes from all objects and then
-gives to them. It travels as an outbox message, so a crash only delays it, and that message holds whatever
-has been taken but not yet given.
+No command begins one, but stored data can contain an unfinished one, which must complete. It first takes from
+all objects and then gives to them. It travels as an outbox message, so a crash only delays it, and that
+message holds whatever has been taken but not yet given.
 """
 
 from __future__ import annotations

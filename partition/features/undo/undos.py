@@ -11,7 +11,7 @@ from connserver.cluster.admin_api.objects import (
     UndoState,
 )
 from connserver.cluster.states import UndoStateName
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import format_oid
 from connserver.protocol.records import convert, replace
 from partition.features.core import Core
 from partition.features.transactions.recall import Recall
@@ -20,7 +20,7 @@ from partition.features.undo.two_phase_undos import TwoPhaseUndos
 from partition.features.undo.undo_transactions import UndoTransactions
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.system_objects import StoredRecord
-from partition.messages.operations import Reversal, Undo, Undone
+from partition.messages.operations import Reversal, Undone
 
 PAGE: Final = 8
 """The number of undos in one admin response."""
@@ -67,15 +67,11 @@ class Undos:
             elif record.state == "done":
                 done[record.action] = record.actions
         reversals = convert(request.reversals, list[Reversal], from_attributes=True)
-        partition = self._first_partition if request.is_transaction else partition_of(reversals[0].oid)
-        record_oid = self._objects.allocate(partition)
+        record_oid = self._objects.allocate(self._first_partition)
         self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
         already_undone = undone_actions(done).keys() & request.actions
         if already_undone:
             self._on_undone(Undone(record_oid, True, "another undo has reversed the same actions"))
-        elif not request.is_transaction:  # see `two_phase_undos`
-            undo = Undo(request.action, record_oid, reversals, operator=request.operator)
-            self._router.send(record_oid, undo)
         elif is_busy:
             self._on_undone(Undone(record_oid, True, "another undo was running"))
         else:

@@ -121,8 +121,7 @@ Follow: TypeAlias = tuple[str, str, tuple[str, str], float, int]
 class SetView(Struct, frozen=True, kw_only=True):
     """`ctx.view` or `ctx.follow`: the circle in which a user receives placed values; None: everywhere.
 
-    `room`: the room object whose handler has set it, or 0. `session`: one of the user's if it is known,
-    because workers of release 0.3.0 find the user by it.
+    `room`: the room object whose handler has set it, or 0. `session`: one of the user's if it is known.
     """
 
     user: int

@@ -27,7 +27,7 @@ _pack = reusable_packer()
 class TransientValues(Struct, frozen=True):
     """The transient and fast fields of an object.
 
-    `schema` is the schema of the values. It is 0 in a snapshot of release 0.3.0, whose values are taken to
+    `schema` is the schema of the values. It can be 0 in a stored snapshot, whose values are then taken to
     be in the current schema. `kind` is the version of the kind that wrote them, if this worker has run it.
     """
 
@@ -100,8 +100,8 @@ def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion
             result.undeclared[name] = value
             continue
         if transients.kind is None and name in stored and transients.schema in (0, kind.schema):
-            # A primary of release 0.3.0 leaves the snapshot behind when a field becomes stored. That old
-            # value must not overwrite the stored one.
+            # A stored snapshot can remain from before the field became stored. Its value must not
+            # overwrite the stored one.
             continue
         try:
             adapted, _ = kind.fields[name].adapted(value)

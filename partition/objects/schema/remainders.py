@@ -122,7 +122,7 @@ def take_remainders(fields: Fields) -> dict[int, Remainder]:
     try:
         return _decode(fields.pop(REMAINDERS))
     except (msgspec.DecodeError, TypeError):
-        return {}  # release 0.7.0 passes them to the game's migrations, like any invisible field
+        return {}  # a game's migration may have changed them in stored data
 
 
 def pack_remainders(remainders: dict[int, Remainder]) -> bytes:

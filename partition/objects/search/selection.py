@@ -58,7 +58,7 @@ class Selection(Record):
 
     * `ranges`: the keys of each path with a single value, `order` first.
     * `equal`: an encoded value or item that all matches have at a path, for compound indexes.
-    * `filters`: the other conditions. Release 0.7.0 would ignore them.
+    * `filters`: the other conditions.
     """
 
     ranges: dict[str, KeyRange]

@@ -45,8 +45,6 @@ def _addressed_objects(request: Request[object]) -> list[int]:
             return [parse_oid(request.oid or request.near)]
         case objects.CancelJobs() | LocateBodies():
             return [parse_oid(oid) for oid in request.oids]
-        case objects.BeginUndo(is_transaction=False):
-            return [reversal.oid for reversal in request.reversals[:1]]
         case players.ChangeRoles() | players.EraseUser():
             return [named_id("user", request.user)]
         case players.ListUsers() | players.ListErasures() if request.user:

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.undo.execution import reversal_of
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.plan import Options, plan_undo
 from connserver.cluster.admin_api.objects import DeclaredKind
@@ -21,7 +22,6 @@ from partition.kernel.handlers.causes import new_action
 from partition.kernel.waiting.loans import StoredLoan
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.trade import GOLD, THINGS, Kill, Trade
-from tests.support.former_undo import two_phase_reversal
 
 REQUEST_RETRY_S = 0.3
 """The operator repeats the request after this time, because its answer may be lost."""
@@ -31,9 +31,8 @@ UNTIL = 2e9
 class UndoneTrade(Trade):
     """A trade without faults, followed by its undo, whose effects `failpoints` records."""
 
-    def __init__(self, failpoints: Failpoints, is_transaction: bool) -> None:
+    def __init__(self, failpoints: Failpoints) -> None:
         self._undoing = failpoints
-        self._is_transaction = is_transaction
         super().__init__(Failpoints())
 
     def _after_trade(self) -> None:
@@ -54,10 +53,9 @@ class UndoneTrade(Trade):
             "action": new_action(world.now, Random(1)).to_bytes(16, "big"),
             "until": UNTIL,
             "actions": [rows[0].action.bytes for rows in plan.undone],
-            "reversals": [asdict(two_phase_reversal(state)) for state in plan.objects],
-            "is_transaction": self._is_transaction,
+            "reversals": [asdict(reversal_of(state)) for state in plan.objects],
         }
-        group = GroupId(archive.groups.of(0 if self._is_transaction else arguments["reversals"][0]["oid"]))
+        group = GroupId(archive.groups.of(0))
         with self._undoing.watching():
             self._undoing.armed = True
             asked_at = 0.0
@@ -92,16 +90,16 @@ class UndoneTrade(Trade):
                 seat.process.run(partial(worker._commands.execute, request))
 
 
-def run_without_crash(is_transaction: bool) -> Failpoints:
+def run_without_crash() -> Failpoints:
     """Run an undo without a crash, and return its effects."""
     failpoints = Failpoints()
-    UndoneTrade(failpoints, is_transaction).run()
+    UndoneTrade(failpoints).run()
     return failpoints
 
 
-def run_with_crash(number: int, kill: Kill, is_transaction: bool) -> None:
+def run_with_crash(number: int, kill: Kill) -> None:
     """Run an undo with a crash before the effect with this number, counted from 1."""
     trades: list[UndoneTrade] = []
     failpoints = Failpoints(number, lambda process: kill(trades[0], process))
-    trades.append(UndoneTrade(failpoints, is_transaction))
+    trades.append(UndoneTrade(failpoints))
     trades[0].run()

@@ -87,7 +87,7 @@ class World:
         self.links = [WorkerLink(group, "gw", 7, "d", 0.0) for group in range(2)]
         for link in self.links:
             link.set_route(RouteEntry(link.group, 0, 1, 1, 0, 1, "n1", "ipc://x", [], "ready", ""), 0.0)
-            link.receive(StreamOpened(1), 0.0)
+            link.receive(StreamOpened(1, attempt=link.attempt), 0.0)
         homes = {1: self.links[0], 2: self.links[0], 3: self.links[1], 4: None}
         self.clients = {number: Listener(number, link) for number, link in homes.items()}
         loop: Any = SimpleNamespace(time=lambda: 0.0)

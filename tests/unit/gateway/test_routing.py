@@ -54,7 +54,7 @@ def test_connections_follow_their_sessions_when_a_group_is_split() -> None:
     for link in links:
         link.check_invariants()
     links[1].set_route(RouteEntry(1, 32_768, 65_535, 1, 0, 9, "n1", "ipc://x", [], "ready", ""), 0.0)
-    links[1].receive(StreamOpened(9), 0.0)
+    links[1].receive(StreamOpened(9, attempt=links[1].attempt), 0.0)
     (sent,) = [decode(effect.data) for effect in links[1].flush(0.0) if isinstance(effect, Transmit)]
     kinds = list(zip(sent.connections, sent.kinds, strict=True))
     assert kinds == [(1, RequestKind.RESUME), (1, RequestKind.CALL), (2, RequestKind.LOGIN)]

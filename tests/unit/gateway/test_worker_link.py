@@ -69,7 +69,7 @@ def items(effects: list[LinkEffect]) -> list[tuple[int, int, int]]:
 def opened(now: float = 0.0, grant: int = 1) -> WorkerLink:
     link = fresh()
     link.set_route(route(grant), now)
-    assert link.receive(StreamOpened(grant), now) == [LinkOpened(3)]
+    assert link.receive(StreamOpened(grant, attempt=link.attempt), now) == [LinkOpened(3)]
     return link
 
 
@@ -87,8 +87,8 @@ def test_a_link_opens_a_ready_route_with_its_grant() -> None:
     assert (connect.group, connect.attempt, connect.endpoint) == (3, 1, "ipc://w-5")
     assert decode(connect.opening) == OpenStream("gw", BOOT, 5, 0, "d", attempt=1)
     assert link.opening and link.flush(0.0) == []
-    assert link.receive(StreamOpened(4), 0.0) == [] and link.opening
-    assert link.receive(StreamOpened(5), 0.0) == [LinkOpened(3)] and not link.opening
+    assert link.receive(StreamOpened(4, attempt=link.attempt), 0.0) == [] and link.opening
+    assert link.receive(StreamOpened(5, attempt=link.attempt), 0.0) == [LinkOpened(3)] and not link.opening
 
 
 def test_a_link_probes_only_after_it_has_resent_everything() -> None:
@@ -96,7 +96,7 @@ def test_a_link_probes_only_after_it_has_resent_everything() -> None:
     link.add_binding(binding := Binding(1))
     call(link, binding)
     link.set_route(route(2), 0.0)
-    link.receive(StreamOpened(2), 0.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 0.0)
     assert link.tick(HEARTBEAT_S) == []
     assert items(link.flush(HEARTBEAT_S)) == [(1, CALL, 1)]
     assert sent(link.tick(HEARTBEAT_S)) == [StreamProbe(2, 1)]
@@ -136,7 +136,7 @@ def test_a_wrong_grant_is_retried_after_growing_pauses() -> None:
         assert link.opening and link.tick(now + pause * 0.9) == []
         now += pause * 1.01
         assert [type(effect) for effect in link.tick(now)] == [Connect]
-    link.receive(StreamOpened(1), now)
+    link.receive(StreamOpened(1, attempt=link.attempt), now)
     link.receive(WrongGrant(1, 0), now)
     assert [type(effect) for effect in link.tick(now + first)] == [Connect]
 
@@ -283,7 +283,7 @@ def test_a_new_grant_gets_every_session_and_its_unanswered_requests_in_order() -
     link.set_route(route(2), 1.0)
     call(link, bound, 1.5)
     assert link.flush(1.5) == []
-    link.receive(StreamOpened(2), 2.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 2.0)
     effects = link.flush(2.0)
     assert items(effects) == [
         (1, RESUME, 0),
@@ -324,9 +324,9 @@ def test_a_new_stream_is_opened_with_the_op_of_the_outputs_that_were_delivered_l
     link.receive(outputs(2, op=7, grant=2), 0.0)  # of another grant
     assert opening(link.set_route(route(2), 1.0)).received == 5
     link.receive(outputs(1, op=8, grant=2), 1.0)  # before the stream is opened
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     assert opening(link.tick(1.0 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S)).received == 5
-    link.receive(StreamOpened(2), 5.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 5.0)
     link.receive(outputs(1, op=6, grant=2), 5.0)
     link.receive(WrongGrant(2, 0), 5.0)
     assert opening(link.tick(6.0)).received == 6
@@ -336,7 +336,7 @@ def test_the_last_op_may_be_lower_in_a_new_era() -> None:
     link = opened()
     link.receive(outputs(1, op=500), 0.0)
     link.set_route(replace(route(2), era=2), 1.0)
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     link.receive(outputs(1, op=3, grant=2), 1.0)
     assert opening(link.set_route(replace(route(3), era=2), 2.0)).received == 3
 
@@ -345,7 +345,7 @@ def test_rebinding_takes_several_batches_and_new_requests_stay_behind_it() -> No
     link = opened()
     lines = [joined(link, number, token="t") for number in range(BATCH_ITEMS + 10)]
     link.set_route(route(2), 1.0)
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     assert len(items(link.flush(1.0))) == BATCH_ITEMS and link.unflushed
     call(link, lines[-1], 1.0)
     call(link, lines[0], 1.0)
@@ -360,7 +360,7 @@ def test_a_connection_added_while_others_are_rebound_is_not_rebound() -> None:
     link = opened()
     joined(link, 1, token="t")
     link.set_route(route(2), 1.0)
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     call(link, joined(link, 2), 1.0, kind=LOGIN)
     assert sorted(items(link.flush(1.0))) == [(1, RESUME, 0), (2, LOGIN, 1)]
 
@@ -369,7 +369,7 @@ def test_a_connection_that_leaves_and_returns_is_not_rebound() -> None:
     link = opened()
     binding = joined(link, 1)
     link.set_route(route(2), 1.0)
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     link.remove_binding(binding, 1.0, gone=False)
     link.add_binding(binding)
     call(link, binding, 1.0, kind=LOGIN)
@@ -386,10 +386,10 @@ def test_a_gone_notice_is_repeated_to_each_new_grant_for_a_while() -> None:
     assert link.unanswered_bytes == 0 and binding.group == -1
     for grant, now in ((2, 2.0), (3, 20.0)):
         link.set_route(route(grant), now)
-        link.receive(StreamOpened(grant), now)
+        link.receive(StreamOpened(grant, attempt=link.attempt), now)
         assert items(link.flush(now)) == [(1, GONE, 2)]
     link.set_route(route(4), 1.0 + GONE_NOTICE_S)
-    link.receive(StreamOpened(4), 1.0 + GONE_NOTICE_S)
+    link.receive(StreamOpened(4, attempt=link.attempt), 1.0 + GONE_NOTICE_S)
     assert items(link.flush(1.0 + GONE_NOTICE_S)) == []
 
 
@@ -400,7 +400,7 @@ def test_a_connection_that_closes_before_it_is_rebound_is_reported_as_gone() -> 
     call(link, binding)
     link.flush(0.0)
     link.set_route(route(2), 1.0)
-    link.receive(StreamOpened(2), 1.0)
+    link.receive(StreamOpened(2, attempt=link.attempt), 1.0)
     link.remove_binding(binding, 1.0, gone=True)
     assert items(link.flush(1.0)) == [(1, GONE, 2), (2, RESUME, 0)]
     assert not link.unflushed
@@ -513,10 +513,10 @@ def test_a_group_is_missing_only_after_its_new_worker_exceeds_the_hang_timeout()
     link = fresh()
     link.set_route(route(), 0)
     assert link.is_missing(0), "it was never reached"
-    link.receive(StreamOpened(1), 0)
+    link.receive(StreamOpened(1, attempt=link.attempt), 0)
     link.set_route(route(2), 10)
     assert not link.is_missing(10) and link.is_missing(10 + HANG_S)
-    link.receive(StreamOpened(2), 13)
+    link.receive(StreamOpened(2, attempt=link.attempt), 13)
     link.tick(13 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S)
     assert link.is_missing(13 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S), "its worker has long been silent"
     link.set_route(route(2, state="down"), 17)
@@ -526,5 +526,5 @@ def test_a_group_is_missing_only_after_its_new_worker_exceeds_the_hang_timeout()
 def test_a_link_waits_for_a_worker_in_a_debugger() -> None:
     link = WorkerLink(0, "gw", 1, "", 0.0, may_pause=True).for_new_group(3, 0.0)
     link.set_route(route(1), 0.0)
-    link.receive(StreamOpened(1), 0.0)
+    link.receive(StreamOpened(1, attempt=link.attempt), 0.0)
     assert [type(effect) for effect in link.tick(120.0)] == [Transmit]

@@ -63,7 +63,7 @@ class LossyWorker:
         self._let_go(message.received)
         for op, rows in self.retained:
             self._post(op, rows, now)
-        return StreamOpened(self.grant)
+        return StreamOpened(self.grant, attempt=message.attempt)
 
     def receive(self, message: Any, now: float) -> Any:
         if self.duplex is None or message.grant != self.grant:

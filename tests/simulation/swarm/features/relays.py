@@ -68,12 +68,7 @@ class Relays(Feature):
         data = json.dumps([number, peers.get(sender) == player.name, peers.get(receiver)]).encode()
         sizes = {str(receiver): len(data)}
         batch = b64encode(zlib.compress(data)).decode()
-        if number % 3:
-            player.input(room, "relay.send", peer=sender, sizes=sizes, data=batch)
-        elif receiver == HOST:
-            player.input(room, "relay.to_host", peer=sender, data=b64encode(data).decode())
-        else:
-            player.input(room, "relay.to_clients", sizes=sizes, data=batch)
+        player.input(room, "relay.send", peer=sender, sizes=sizes, data=batch)
         return number
 
     def _on_event(self, player: Player, event: Fields, mirror: Fields | None) -> None:

@@ -11,7 +11,7 @@ from connserver.admin.host import upgrade
 from connserver.cluster.admin_api.status import Alert, Status, WorkerUsage
 from connserver.cluster.release import release
 from connserver.config import ClusterConfig
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, routing_table
 from tests.support.status import (
     cluster_status,
     gateway_status,
@@ -48,7 +48,7 @@ class Host(FakeAdmin):
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "routes":
-            return {"routes": [route(0, node=self.leader)], "version": 1}
+            return routing_table([route(0, node=self.leader)])
         if command == "failover":
             self.leader = arguments.get("to") or next(name for name in NODES if name != self.leader)
             self.steps.append(f"{self.leader} leads")

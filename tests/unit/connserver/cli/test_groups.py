@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from connserver.admin.nodes import groups as operations
 from connserver.admin.nodes.groups import groups_after_split
 from connserver.cli import groups as commands
-from connserver.cluster.admin_api.status import OperationStatus, RoutingTable, Status, WorkerUsage
+from connserver.cluster.admin_api.status import OperationStatus, Status, WorkerUsage
 from connserver.cluster.admin_api.topology import SPLIT_STEP
 from connserver.cluster.release import release
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups, even_groups
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, routing_table
 from tests.support.status import cluster_status, group_status, node_status, route
 
 HALVES = Groups((0, 32_768))
@@ -64,7 +64,7 @@ class Cluster(FakeAdmin):
             return self._advance()
         if command == "routes":
             routes = [route(group, first_partition=first) for group, first in enumerate(self.layout.firsts)]
-            return RoutingTable(routes, version=1)
+            return routing_table(routes)
         if command == "worker.reserve":
             self.reserve(Groups(tuple(arguments["firsts"])))
         if command == "worker.usage":

@@ -10,11 +10,11 @@ from click.testing import CliRunner
 from connserver.admin.nodes import group_ports
 from connserver.admin.nodes.groups import groups_after_split
 from connserver.cli import groups as commands
-from connserver.cluster.admin_api.status import NodeUsage, OperationStatus, RoutingTable, WorkerUsage
+from connserver.cluster.admin_api.status import NodeUsage, OperationStatus, WorkerUsage
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.protocol.ids import Groups, even_groups
-from tests.support.admin import FakeAdmin, VirtualClock
+from tests.support.admin import FakeAdmin, VirtualClock, routing_table
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
 
 MIB = 1 << 20
@@ -42,7 +42,7 @@ class Cluster(FakeAdmin):
                 routes = [
                     route(at, first_partition=first, node=self.moved.get(at, "n1")) for at, first in rows
                 ]
-                return RoutingTable(routes, version=1)
+                return routing_table(routes)
             case "worker.usage":
                 return WorkerUsage(300 * MIB, self.limit_mb * MIB, 0, 0, 0, {}, {}, groups=len(self.layout))
             case "node.usage":

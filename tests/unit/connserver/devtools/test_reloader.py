@@ -223,4 +223,5 @@ def test_a_save_that_hides_values_stops_only_if_somebody_can_answer(tmp_path: Pa
         sync_plugins(cluster, folders, can_ask=True)
     assert not cluster.switched_groups
     assert sync_plugins(cluster, folders, ["toys"], can_ask=True).changed == ["toys"]
+    cluster.set_plugin(0, digest="old")
     assert sync_plugins(cluster, folders).changed == ["toys"]

@@ -12,6 +12,7 @@ import pytest
 from connserver.admin.calls import list_parked_calls
 from connserver.admin.history.change import Change
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.undo.execution import reversal_of
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.plan import Options, plan_undo
 from connserver.cluster.messages import Image
@@ -19,7 +20,6 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.records import asdict
 from partition.objects.schema.kinds import SYSTEM
 from partition.testing import TestWorld
-from tests.support.former_undo import two_phase_reversal
 from tests.support.late_handlers import release_parked
 from tests.support.operator import operator
 from tests.unit.connserver.parts.scenarios import ANN, REFUSED, SCENARIOS, Scenario
@@ -126,9 +126,9 @@ def test_undo_reverses_the_gold_and_leaves_the_part_consistent(scenario: Scenari
     assert scenario.gold(scenario.ann) != gold
     plan = plan_undo(cheat.rows, cheat, Declarations.read(admin), Options(), Payments())
     assert [undoing.image.kind for undoing in plan.objects] == ["player"]
-    reversals = [asdict(two_phase_reversal(undoing)) for undoing in plan.objects]
+    reversals = [asdict(reversal_of(undoing)) for undoing in plan.objects]
     request = {"action": bytes(16), "until": 2e9, "actions": [], "reversals": reversals}
-    admin.answer("worker.undo", {"group": scenario.ann.group, **request})
+    admin.answer("worker.undo", {"group": 0, **request})
     assert scenario.gold(scenario.ann) == gold
     assert_outcome(scenario, "undone")
 

@@ -230,10 +230,6 @@ def test_invalid_settings_files_change_nothing(host: Host, configs: NodeConfigs)
         with pytest.raises(ClusterError):
             read_settings(host.folder)
         assert not configs.reload() and configs.outdated == ()
-    del written["level"]
-    file.write_text(json.dumps({**written, "version": "0.0"}))
-    with pytest.raises(ClusterError, match=r"runs 0\.0, .* This upgrade requires stopping the whole cluster"):
-        read_settings(host.folder)
     other = replace(host.old, storage=replace(host.old.storage, dsn="host=other"))
     write_settings(host.folder, {"n1": other, "other": host.new})
     configs.reload()

@@ -247,12 +247,12 @@ def rows(*oids: int) -> list[dict[str, Any]]:
 def test_a_list_contains_all_groups(story: Story) -> None:
     asked = story.forwarded("object.list", kind="t", limit=10)
     assert (asked.group, asked.arguments) == (0, {"kind": "t", "limit": 10})
-    (asked,) = story.answer(asked, {"objects": rows(1, 2), "next": None})  # type: ignore[assignment]
+    (asked,) = story.answer(asked, {"objects": rows(1, 2), "next": ""})  # type: ignore[assignment]
     assert (asked.group, asked.arguments["limit"]) == (1, 8)
     (asked,) = story.answer(asked, {"objects": [], "next": ""})  # type: ignore[assignment]
-    (asked,) = story.answer(asked, {"objects": rows(3), "next": None})  # type: ignore[assignment]
+    (asked,) = story.answer(asked, {"objects": rows(3), "next": ""})  # type: ignore[assignment]
     assert asked.group == 3
-    assert story.answer(asked, {"objects": rows(4), "next": None}) == [
+    assert story.answer(asked, {"objects": rows(4), "next": ""}) == [
         AdminAnswer(ORIGIN, {"objects": rows(1, 2, 3, 4), "next": ""}, "")
     ]
 
@@ -263,7 +263,7 @@ def test_a_full_page_ends_a_list_and_the_next_begins_there(story: Story) -> None
     assert answer == AdminAnswer(ORIGIN, {"objects": rows(1, 2), "next": f"{2:016x}"}, "")
     asked = story.forwarded("object.list", limit=2, after=f"{2:016x}")
     assert (asked.group, asked.arguments["after"]) == (0, f"{2:016x}")
-    (answer,) = story.answer(asked, {"objects": rows(3, 4), "next": None})
+    (answer,) = story.answer(asked, {"objects": rows(3, 4), "next": ""})
     assert isinstance(answer, AdminAnswer) and answer.result["next"] == f"{4:016x}", (
         "there may be other groups"
     )
@@ -282,7 +282,7 @@ def test_a_search_and_the_name_of_the_operator_reach_the_worker(story: Story) ->
 def test_a_list_can_be_limited_to_one_group(story: Story) -> None:
     asked = story.forwarded("object.list", group=2, limit=5)
     assert asked.group == 2
-    assert story.answer(asked, {"objects": rows(1), "next": None}) == [
+    assert story.answer(asked, {"objects": rows(1), "next": ""}) == [
         AdminAnswer(ORIGIN, {"objects": rows(1), "next": ""}, "")
     ]
 
@@ -290,7 +290,7 @@ def test_a_list_can_be_limited_to_one_group(story: Story) -> None:
 def test_a_list_has_five_seconds_in_all(story: Story) -> None:
     asked = story.forwarded("object.list")
     story.now = 4.0
-    story.answer(asked, {"objects": [], "next": None})
+    story.answer(asked, {"objects": [], "next": ""})
     (answer,) = story.machine.tick(5.0)
     assert isinstance(answer, AdminAnswer) and "group 1 on n2 did not answer" in answer.error
 
@@ -303,7 +303,7 @@ def test_a_malformed_list_is_an_error(story: Story, result: Any) -> None:
 
 def test_a_list_over_a_group_that_is_not_served_says_so(story: Story) -> None:
     story.routes[1] = entry(1, "unavailable")
-    (answer,) = story.answer(story.forwarded("object.list"), {"objects": [], "next": None})
+    (answer,) = story.answer(story.forwarded("object.list"), {"objects": [], "next": ""})
     assert isinstance(answer, AdminAnswer) and "group 1 is unavailable" in answer.error
 
 

@@ -13,7 +13,6 @@ from connserver.plugin import Login, Member, RoomObject, method
 from connserver.protocol.model import unpack
 from partition.objects.store import Store
 from partition.serving.backup import Backup
-from partition.serving.gateway_outputs import MIN_RESEND_S
 from tests.support.primary import GRANT, Archive, PrimaryHarness
 
 Request = tuple[RequestKind, dict[str, Any], int]
@@ -161,16 +160,15 @@ def test_a_held_call_is_not_held_twice(shop: Shop, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(
-    ("after_s", "lost_messages", "error"),
-    [(0, 0, "unavailable"), (MIN_RESEND_S, 1, "unavailable"), (MIN_RESEND_S, 0, "overloaded")],
+    ("lost_messages", "error"), [(None, "unavailable"), (1, "unavailable"), (0, "overloaded")]
 )
 def test_a_full_log_promises_that_a_request_has_not_run_only_after_the_resending(
-    shop: Shop, after_s: float, lost_messages: int, error: str
+    shop: Shop, lost_messages: int | None, error: str
 ) -> None:
     shop.reconnect()
     primary, queue = shop.primary, shop.primary.worker.queue
-    primary.loop.run(after_s)
-    primary.worker.receive(b"gw", StreamProbe(GRANT, lost_messages))
+    if lost_messages is not None:  # otherwise the gateway has not probed yet
+        primary.worker.receive(b"gw", StreamProbe(GRANT, lost_messages))
     primary.call("shop.earn")
     primary.worker.refused(messages.Refused(GRANT, queue.commit + 1, messages.OVERLOADED, queue.commit))
     assert [answer["error"] for answer in shop.resend(REQUESTS["http"], 99)] == [error]

@@ -691,21 +691,6 @@ def test_sensitive_fields_stay_hidden_after_their_plugin_is_detached(world: Worl
 
 
 @pytest.mark.slow
-def test_a_change_names_room_kinds_whose_empty_rooms_it_deletes_sooner(world: World, tmp_path: Path) -> None:
-    def reload(options: str) -> dict[str, Any]:
-        room = (
-            f"from connserver import RoomObject\n@plugin.room('barn'{options})\nclass Barn(RoomObject): pass"
-        )
-        return world.change(
-            "reload", "pets", plugin_folder(tmp_path / "pets", "pets", f"{pets(1)}\n{room}\n")
-        )
-
-    assert reload(", kept_s=float('inf')")["shorter_kept_s"] == []
-    assert reload("")["shorter_kept_s"] == [("barn", float("inf"), 600.0)]
-    assert world.change("rollback", "pets")["shorter_kept_s"] == []
-
-
-@pytest.mark.slow
 def test_neither_a_reload_nor_a_rollback_abandons_idempotency_keys(world: World, tmp_path: Path) -> None:
     def with_route(arguments: str) -> Path:
         route = f"@plugin.http('POST', {arguments}, key=str)\ndef pay(ctx: Context, r: HttpRequest): ..."

@@ -185,6 +185,7 @@ def test_a_partial_change_names_the_changed_groups_and_the_next_command(tmp_path
     assert "The reload was done in group 0 and not in the others" in message
     assert "Repeat the command" in message
     assert "nothing was changed" not in message
+    cluster = PluginCluster(toys="d")
     cluster.rejects = {(SWITCH, 0, "n1")}
     with pytest.raises(ClusterError, match=r"it says no; nothing was changed \(group 0\)"):
         roll_out(cluster, change, BOTH_GROUPS)

@@ -48,9 +48,7 @@ def after_theft(gold: list[int]):
 
 def begin(world: TestWorld, reversals: list[Reversal]) -> None:
     world._cluster.groups[0].undo(
-        BeginUndo(
-            group=0, action=ACTION, until=world.now + 60, actions=[], reversals=reversals, is_transaction=True
-        )
+        BeginUndo(group=0, action=ACTION, until=world.now + 60, actions=[], reversals=reversals)
     )
     world._cluster.settle()
 

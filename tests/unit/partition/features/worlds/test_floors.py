@@ -385,9 +385,7 @@ def test_a_released_client_is_refused_or_told_to_leave(tmp_path):
     world.use([town(level(tmp_path)).plugin])
     assert [event["reason"] for event in old.events() if event["msg"] == "room.left"] == ["outdated"]
     replies = [old.call("room.join", room="town", **fields) for fields in ({"chunks": True}, {})]
-    assert [replies[0]["error"], replies[1]["code"]] == ["bad_argument", "outdated"], (
-        "as its library falls back"
-    )
+    assert [reply["code"] for reply in replies] == ["outdated", "outdated"]
     assert all("floors above each other, which this client does not" in reply["reason"] for reply in replies)
 
 
