@@ -134,16 +134,18 @@ class Positions:
             where = where[:-1]
         return default
 
-    def tables(self, name: str) -> list[tuple[int, int]]:
-        """Return the zero-based line range of each `[[name]]`, from its header to just past its last key."""
+    def tables(self, name: str) -> list[slice]:
+        """Return the lines of each `[name]` or `[[name]]`, from its header to its last key."""
         return [
-            (
-                node.start_point[0],
-                max(child.end_point[0] for child in node.children if child.type != "comment") + 1,
-            )
+            slice(node.start_point[0], _last_line(node))
             for node in self._root.children
-            if node.type == "table_array_element" and _keys(node) == [name]
+            if node.type in ("table", "table_array_element") and _keys(node) == [name]
         ]
+
+    def top_level(self) -> slice:
+        """Return the lines up to the last key that is outside of all tables."""
+        pairs = (node for node in self._root.children if node.type == "pair")
+        return slice(0, max(map(_last_line, pairs), default=0))
 
     @cached_property
     def _root(self) -> Node:
@@ -222,3 +224,7 @@ def _descend(table: dict[str, Any]) -> Iterator[str]:
 
 def _line(node: Node) -> int:
     return node.start_point[0] + 1
+
+
+def _last_line(node: Node) -> int:
+    return max(child.end_point[0] for child in node.children if child.type != "comment") + 1

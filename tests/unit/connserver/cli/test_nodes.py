@@ -339,11 +339,12 @@ def test_an_edit_made_during_the_question_is_not_overwritten(
     assert world.file.read_text() == edited and not world.applied
 
 
-def test_the_file_keeps_its_encoding_and_line_ends(world: World) -> None:
-    world.file.write_bytes(world.file.read_text().replace("\n", "\r\n").encode("utf-16"))
-    before = world.file.read_bytes()
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_file_keeps_its_encoding_and_line_ends(world: World, encoding: str) -> None:
+    before = world.file.read_text()
+    world.file.write_text(before, encoding, newline="\r\n")
     assert world.run("add", "n4", "10.77.0.14", "--yes", "--detach").exit_code == 0
-    assert world.file.read_bytes() == before + NODE.format(4).replace("\n", "\r\n").encode("utf-16")[2:]
+    assert world.file.read_bytes() == (before + NODE.format(4)).replace("\n", "\r\n").encode(encoding)
 
 
 def test_a_command_waits_for_a_node_that_does_not_know_the_placement_yet(
