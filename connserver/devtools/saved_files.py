@@ -1,7 +1,8 @@
 """Detects saved plugin files, for `cs-cluster dev`.
 
 It polls ten times a second, because file system events are not delivered everywhere: not in a container on
-macOS, not in WSL for Windows files, and not from network drives.
+macOS, not in WSL for Windows files, and not from network drives. The polling mode of watchfiles is no
+substitute: it misses a second save within the same second, and a file that an older copy replaces.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -43,6 +44,14 @@ def test_saved_new_and_deleted_files_are_named_together(tmp_path: Path) -> None:
         (tmp_path / "levels" / "1.tmx").write_text("<map/>")
 
     assert names_after(tmp_path, lambda: None, replace, new, old.unlink) == ["1.tmx", "main.py", "old.py"]
+
+
+@pytest.mark.parametrize("modified_at", [1000.5, 900.0], ids=["in the same second", "an older copy"])
+def test_any_other_modification_time_is_a_save(tmp_path: Path, modified_at: float) -> None:
+    main, later = tmp_path / "main.py", tmp_path / "later.py"
+    main.touch()
+    os.utime(main, (1000.25, 1000.25))
+    assert "main.py" in names_after(tmp_path, lambda: os.utime(main, (modified_at, modified_at)), later.touch)
 
 
 def test_a_temporary_file_does_not_trigger_a_reload(tmp_path: Path) -> None:
