@@ -8,6 +8,7 @@ import secrets
 from pathlib import Path
 
 from connserver.protocol.model import Message
+from connserver.util.text_file import decode_text
 
 
 def new_key() -> str:
@@ -26,7 +27,7 @@ class Kept:
         if not self._path.exists():
             self._write({"token": new_key()}, is_new=True)
         try:
-            login = json.loads(self._path.read_text("utf-8-sig"))
+            login = json.loads(decode_text(self._path.read_bytes()))
         except ValueError as error:
             raise ValueError(
                 f"{self._path} is damaged: restore it, or delete it to play as a new guest"

@@ -1,7 +1,7 @@
 """Decodes hand-edited text files, whichever editor, shell or operating system saved them.
 
-This covers cluster.toml, local.toml, plugin.toml, secrets, certificates and DSNs. Windows tools add a byte
-order mark or write UTF-16, and a secret often has a trailing newline that is not part of it.
+This covers cluster.toml, local.toml, plugin.toml, secrets, certificates, DSNs and maps. Windows tools add a
+byte order mark or write UTF-16, and a secret often has a trailing newline that is not part of it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,12 @@ _SECRET_NAME: Final = re.compile(r"\A(?:export\s+)?[A-Z_]*(?:SECRET|KEY)[A-Z_]*\
 _PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]+)-----END \1-----")
 
 
-def decode_text(data: bytes) -> str:
-    """The text of a file in UTF-8, UTF-16 or UTF-32, with "\\n" at line ends; else UnicodeDecodeError."""
-    return data.decode(detect_encoding(data)).replace("\r\n", "\n").replace("\r", "\n")
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """The text of a file in UTF-8, UTF-16 or UTF-32, with "\\n" at line ends.
+
+    `errors` is as for `bytes.decode`: by default, other content raises UnicodeDecodeError.
+    """
+    return data.decode(detect_encoding(data), errors).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def encode_like(text: str, original: bytes) -> bytes:

@@ -36,6 +36,7 @@ from connserver.errors import ClusterError
 from connserver.storage.lock import LOCK_FILE, holder
 from connserver.supervisor.interface.settings import read_settings
 from connserver.telemetry.lines import timestamp
+from connserver.util.text_file import decode_text
 
 BACKUP_DAYS: Final = 7
 AUDIT_ENTRIES: Final = 10_000
@@ -87,7 +88,7 @@ class _ProductionCheck:
 
     def _locate(self, problems: Iterable[Problem]) -> list[ConfigFault]:
         file = self._config.file
-        positions = Positions(file.read_text(encoding="utf-8-sig"))
+        positions = Positions(decode_text(file.read_bytes()))
         return [ConfigFault(file.name, positions.line(each.where, 0), each.message) for each in problems]
 
     def _add_fault(self, message: str, file: str = "") -> None:

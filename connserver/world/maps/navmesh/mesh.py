@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -11,6 +10,7 @@ from typing import Final
 
 import numpy as np
 
+from connserver.util.text_file import decode_text
 from connserver.world.maps.contents import MAX_FILE_BYTES, MapError
 from connserver.world.maps.navmesh.surface import Floats, Indexes, normals
 from connserver.world.maps.scene import Marker
@@ -54,9 +54,7 @@ def read_source(path: Path) -> str:
         data = path.read_bytes()
     except OSError as error:
         raise MapError(f"it cannot be read ({error.strerror}); check its permissions") from None
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes it
-    text = data.decode("utf-16" if is_utf16 else "utf-8", "replace")
-    return text.replace("\ufeff", "").replace("\r\n", "\n").replace("\r", "\n")
+    return decode_text(data, errors="replace")  # exporters write names and comments in any code page
 
 
 def listed(noun: str, names: Sequence[str]) -> str:

@@ -8,7 +8,8 @@ from typing import Final
 from connserver.world.maps.contents import MapError
 from connserver.world.maps.navmesh.mesh import MAX_VERTICES, Mesh, check_counts, triangulate
 
-_STATEMENT: Final = re.compile(r"^[^\S\n]*([vf])[^\S\n]((?:\\\n|[^\n#])*+)", re.MULTILINE)
+_STATEMENT: Final = re.compile(r"^\ufeff*[^\S\n]*([vf])[^\S\n]((?:\\\n|[^\n#])*+)", re.MULTILINE)
+"""A vertex or a face. In concatenated files, any line can begin with a byte order mark."""
 
 
 def read_obj(text: str) -> Mesh:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from codecs import BOM_UTF8
 from pathlib import Path
 from typing import Final, TypeVar
 from xml.parsers.expat import ExpatError
 
 import msgspec
 
+from connserver.util.text_file import decode_text
 from connserver.world.maps.contents import MAX_FILE_BYTES, MapError
 from connserver.world.maps.tiled.legacy_json import modernize
 from connserver.world.maps.tiled.schema import Map, Template, Tileset
@@ -34,13 +34,13 @@ def read_file(path: Path, kind: type[Record]) -> Record:
                 f"it has {size} bytes, and at most {MAX_FILE_BYTES} are allowed; in Tiled's map properties, "
                 "choose a compressed tile layer format"
             )
-        data = path.read_bytes().removeprefix(BOM_UTF8).lstrip()
-        if data.startswith(b"<"):
-            root = parse_xml(data)
+        text = decode_text(path.read_bytes()).lstrip()
+        if text.startswith("<"):
+            root = parse_xml(text)
             actual = root.tag
             document = translate(root)
         else:
-            document = msgspec.json.decode(data, type=dict[str, object])
+            document = msgspec.json.decode(text, type=dict[str, object])
             modernize(document)
             actual = str(document.get("type", name))
         if actual != name:

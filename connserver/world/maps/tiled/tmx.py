@@ -12,7 +12,7 @@ MAX_ELEMENTS: Final = 1_200_000
 LAYER_TYPES: Final = {"layer": "tilelayer", "objectgroup": "objectgroup", "group": "group"}
 
 
-def parse_xml(data: bytes) -> Element:
+def parse_xml(text: str) -> Element:
     """Parse a document. Entity declarations are refused, because they can expand without bound."""
     builder = TreeBuilder()
     parser = expat.ParserCreate()
@@ -36,7 +36,7 @@ def parse_xml(data: bytes) -> Element:
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data
     parser.EntityDeclHandler = parser.AttlistDeclHandler = refuse_declaration
-    parser.Parse(data, True)
+    parser.Parse(text, True)
     return builder.close()
 
 

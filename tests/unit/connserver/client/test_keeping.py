@@ -27,6 +27,13 @@ def test_the_login_file_keeps_its_key_and_records_the_user(tmp_path: Path) -> No
     assert list(path.parent.iterdir()) == [path]
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_login_file_may_be_saved_by_a_windows_tool(tmp_path: Path, encoding: str) -> None:
+    path = tmp_path / "player"
+    path.write_text('{"token": "key-a"}\n', encoding)
+    assert Kept(path).login() == {"token": "key-a"}
+
+
 def test_another_file_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "notes"
     path.write_text("[1, 2]")

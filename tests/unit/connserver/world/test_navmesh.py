@@ -163,6 +163,13 @@ def test_an_export_of_unity(tmp_path):
         TileMap.load(path, markers=markers)
 
 
+def test_concatenated_exports_lose_no_vertex(tmp_path):
+    triangles = ["v 0 0 0\nv 8 0 0\nv 8 0 4\nf -1 -2 -3\n", "v 0 0 4\nv 0 0 0\nv 8 0 4\nf -1 -2 -3\n"]
+    path = tmp_path / "level.obj"
+    path.write_bytes(b"".join(text.encode("utf-8-sig") for text in triangles))
+    assert TileMap.load(path, markers=START).is_clear(0.5, 3.5, 7.5, 0.5)
+
+
 def test_a_scene_of_godot(tmp_path):
     (tmp_path / "wing.tres").write_text(RESOURCE)
     (path := tmp_path / "level.tscn").write_text(SCENE, "utf-8", newline="\r\n")
@@ -273,7 +280,10 @@ def test_only_spatial_nodes_pass_their_transform_on(tmp_path):
 
 
 SAVED_AS = {
+    "UTF-8 with a byte order mark": lambda text: text.encode("utf-8-sig"),
     "UTF-16": lambda text: text.encode("utf-16"),
+    "UTF-16 without a byte order mark": lambda text: text.encode("utf-16-le"),
+    "a code page": lambda text: f"{text}\n; Gelände\n".encode("cp1252"),
     "old line ends": lambda text: text.replace("\n", "\r").encode(),
     "indented, with trailing spaces": lambda text: text.replace("\n", " \t\n  ").encode(),
     "no spaces around =": lambda text: text.replace(" = ", "=").encode(),

@@ -76,7 +76,7 @@ def every_format() -> list[str]:
         tmx(layer("walls", ",\n".join(map(str, GIDS)))),
         '<?xml version="1.0"?><!DOCTYPE map SYSTEM "map.dtd">'
         + tmx(f'<layer name="walls"><data>{elements}</data></layer>'),
-        "\ufeff" + tmj({**walls, "data": GIDS}),
+        tmj({**walls, "data": GIDS}),
     ]
     for name, compress in COMPRESSORS.items():
         data = compress(struct.pack("<6I", *GIDS))
@@ -86,6 +86,29 @@ def every_format() -> list[str]:
             tmj({**walls, "encoding": "base64", "compression": name, "data": text}),
         ]
     return texts
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '<?xml version="1.0" encoding="UTF-8"?>\n' + tmx(layer("Wände", "1,0,1,\n0,0,1")),
+        '<?xml version="1.0" encoding="UTF-16"?>\n' + tmx(layer("Wände", "1,0,1,\n0,0,1")),
+        tmj({"type": "tilelayer", "name": "Wände", "data": GIDS}),
+    ],
+    ids=["XML", "XML that declares UTF-16", "JSON"],
+)
+def test_a_map_may_be_saved_as_windows_tools_do(tmp_path: Path, text: str, encoding: str) -> None:
+    path = tmp_path / "realm.tmx"
+    path.write_text(text, encoding, newline="\r\n")
+    assert picture(TileMap.load(path, collision="Wände")) == "#.# ..#"
+
+
+def test_a_map_in_a_code_page_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "realm.tmx"
+    path.write_text(tmx(layer("Wände", "1,0,1,0,0,1")), "cp1252")
+    with pytest.raises(MapError, match=r"realm.tmx: .*'utf-8' codec can't decode.*save it again"):
+        TileMap.load(path)
 
 
 def test_every_format_gives_the_same_map(tmp_path: Path) -> None:

@@ -151,3 +151,11 @@ def test_a_running_cluster_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert text in before and text not in after
     assert "SHELL_KEY is not set" in after and "INHERITED_KEY" not in after
     assert "still runs with development settings" in after and "still runs" not in before
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_fault_has_its_line_in_a_file_that_windows_saved(tmp_path: Path, encoding: str) -> None:
+    file = tmp_path / "cluster.toml"
+    file.write_text('# ours\n[auth]\nprovider = "anonymous"\n', encoding, newline="\r\n")
+    faults = json.loads(check(file, "--production", "--json").stdout)["faults"]
+    assert [fault["line"] for fault in faults if "anyone can log in" in fault["message"]] == [3]
