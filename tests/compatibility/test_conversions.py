@@ -173,7 +173,7 @@ def test_an_earlier_version_keeps_its_conversions_until_it_is_edited(
         assert play(cluster) == EARLIER
 
         write_game(game, GAME + ROOM)
-        warnings = printed(cluster, "plugin", "check", "game", str(game))
+        warnings = printed(cluster, "plugin", "reload", "--dry-run", "game", str(game))
         assert all(map(warnings.count, CHANGES)) and "table.move" not in warnings, warnings
         cluster.ask("plugin", "reload", "game", str(game))
         assert play(cluster) == CURRENT

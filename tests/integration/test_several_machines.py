@@ -229,7 +229,7 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     run_blocks(three, runpy.run_path(str(ROOT / "scripts/trials/readme-blocks")), before)
 
     def are_routes_ready() -> bool:
-        status, output = three.run("fourth", "cs-cluster routes --json")
+        status, output = three.run("fourth", "cs-cluster group list --json")
         return status == 0 and all(route["state"] == "ready" for route in json.loads(output)["routes"])
 
     def last_place() -> int:

@@ -12,7 +12,7 @@ from connserver.admin.times import depends_on_zone, format_local_time, parse_dur
 from connserver.cli import confirmation, output
 
 _WITH_MILLISECONDS: Final = re.compile(r"\s*\d{4}-\d\d-\d\d\s+\d\d:\d\d:\d\d\.\d{1,3}\s*")
-"""Release 0.8.0 printed the history like this, in UTC without saying so."""
+"""A time of the history without its zone. Scripts get the history in UTC, so they mean UTC by it."""
 
 
 def _may_be_script() -> bool:
@@ -24,7 +24,7 @@ def _may_be_script() -> bool:
 
 
 class PastTime(click.ParamType):  # type: ignore[type-arg] # not generic in older versions of click
-    """A time in the past. Its default zone is this computer's, except where released scripts rely on UTC."""
+    """A time in the past. Its default zone is this computer's, except that some are UTC in scripts."""
 
     name = "TIME"
 
