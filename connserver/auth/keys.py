@@ -29,8 +29,6 @@ MAX_KEYS: Final = 100
 MAX_KEYS_PER_TOKEN: Final = 20
 """Keys that are tried with one token: each takes up to half a millisecond."""
 
-EXPOSED: Final = "other users can read the login secret, which the next release will reject"
-
 Key: TypeAlias = OctKey | RSAKey | ECKey | OKPKey
 
 _READERS: Final[dict[str, Callable[[bytes], Key]]] = {
@@ -102,7 +100,7 @@ class FileKeys:
         self._allows_jwks = config.provider == "jwt"
         self._version = versions([self._file])
         self._keys = self._read()
-        self.problem = self._exposure_warning()
+        self.problem = self.exposure()
 
     def find(self, algorithm: str, kid: str | None) -> list[Key]:
         """See KeySource."""
@@ -115,7 +113,7 @@ class FileKeys:
         """See KeySource."""
         version = versions([self._file])
         if version == self._version:
-            self.problem = self._exposure_warning()
+            self.problem = self.exposure()
             return
         try:
             self._keys = self._read()
@@ -126,22 +124,27 @@ class FileKeys:
             self.problem = problem
             return
         self._version = version
-        self.problem = self._exposure_warning()
+        self.problem = self.exposure()
         log.info("auth.keys_changed", file=str(self._file))
 
     def wait(self) -> None:
         """See KeySource. Keys from a file are always available."""
 
-    def _exposure_warning(self) -> str:
-        """Return a warning if other users can read a shared secret, which would let them log in as anyone."""
+    def exposure(self, *, owner: int | None = None, trusted_group: int | None = None) -> str:
+        """Say so if other users can read a shared secret, or return "". For the arguments, see `is_exposed`.
+
+        A gateway only reports this, so that a changed file mode cannot keep it from restarting mid-game.
+        """
         if not any(isinstance(key, OctKey) for key in self._keys):
             return ""
         try:
             with self._file.open("rb") as stream:
-                exposed = is_exposed(stream.fileno())
+                exposed = is_exposed(stream.fileno(), owner=owner, trusted_group=trusted_group)
         except OSError:
             return ""
-        return f"{self._file}: {EXPOSED}: run `chmod 600 {self._file}`" if exposed else ""
+        if not exposed:
+            return ""
+        return f"other users can read the login secret, and so log in as anyone: run `chmod 600 {self._file}`"
 
     def _read(self) -> tuple[Key, ...]:
         try:

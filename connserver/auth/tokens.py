@@ -188,10 +188,19 @@ def tokens(config: AuthConfig, folder: Path | None = None) -> Tokens:
 
     `folder`: where the gateways of this host share keys that they have fetched.
     """
-    algorithms = ("HS256",) if config.provider == "hmac" else config.jwt_algorithms
+    algorithms = _algorithms(config)
     if config.provider == "jwt" and config.jwks:
         return Tokens(config, algorithms, FetchedKeys(config.jwks, folder))
     return Tokens(config, algorithms, FileKeys(config, algorithms))
+
+
+def secret_exposure(config: AuthConfig, *, uid: int, gid: int) -> str:
+    """Say so if others than the cluster's account can read a shared `secret_file`, or return ""."""
+    return FileKeys(config, _algorithms(config)).exposure(owner=uid, trusted_group=gid)
+
+
+def _algorithms(config: AuthConfig) -> tuple[str, ...]:
+    return ("HS256",) if config.provider == "hmac" else config.jwt_algorithms
 
 
 def unverified_claim(token: str, name: str) -> list[str]:

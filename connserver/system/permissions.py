@@ -90,8 +90,8 @@ def make_private_directory(path: Path, *, parents: bool = True, exist_ok: bool =
         path.mkdir(mode=0o700, parents=parents, exist_ok=exist_ok)
 
 
-def is_exposed(descriptor: int, *, trusted_group: int | None = None) -> bool:
-    """Whether other users can read a file of this user, as ssh checks it for private keys.
+def is_exposed(descriptor: int, *, owner: int | None = None, trusted_group: int | None = None) -> bool:
+    """Whether other users can read a file of this user or of `owner`, as ssh checks it for private keys.
 
     Containers mount secrets that belong to another user or cannot be changed; there the platform decides.
     Windows is not checked, because every copy of a file has the permissions of its new directory.
@@ -99,7 +99,7 @@ def is_exposed(descriptor: int, *, trusted_group: int | None = None) -> bool:
     if sys.platform == "win32":
         return False
     status = os.fstat(descriptor)
-    is_own = status.st_uid == os.geteuid() and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
+    is_own = status.st_uid in (os.geteuid(), owner) and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
     # Root can share a file with the group of a service, which has no other members.
     is_shared = status.st_uid == 0 and status.st_gid == trusted_group
     return is_own and bool(status.st_mode & (0o007 if is_shared else 0o077))

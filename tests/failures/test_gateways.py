@@ -38,6 +38,7 @@ def world() -> Iterator[World]:
     with new_world(groups=1, more=PATIENT) as created:
         file = created.nodes["n1"].file
         (created.folder / "secret").write_text("0123456789abcdef" * 4)
+        (created.folder / "secret").chmod(0o600)
         secret = 'secret_file = "secret"'
         (created.folder / "old.toml").write_text(file.read_text().replace("[auth]", f"[auth]\n{secret}"))
         tokens = f'provider = "hmac"\n{secret}'

@@ -80,6 +80,7 @@ def test_tokens_are_verified_while_the_identity_provider_rotates_keys_and_hangs(
 def test_sighup_makes_a_gateway_read_a_changed_secret(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_text("a" * 32)
+    file.chmod(0o600)
     more = f'[auth]\nprovider = "hmac"\nsecret_file = "{file}"\n'
     claims = {"sub": 4711, "exp": int(time.time()) + 60}
     old, new = (jwt.encode({"alg": "HS256"}, claims, OctKey.import_key(key * 32)) for key in "ab")

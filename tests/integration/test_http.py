@@ -44,6 +44,7 @@ def till() -> Iterator[Cluster]:
         shutil.copytree(ROOT / "tests/integration/till/web", started.folder / "web")
         shutil.copy(ROOT / "connserver/client/connserver.min.js", started.folder / "web")
         (started.folder / "secret").write_text("x" * 40)
+        (started.folder / "secret").chmod(0o600)
         started.up()
         assert started.cli("secret", "set", "TILL_SECRET", given="sesame\n").returncode == 0
         yield started

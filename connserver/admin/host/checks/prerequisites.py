@@ -52,9 +52,12 @@ def file_faults(config: ClusterConfig) -> list[Fault]:
         faults += error.faults
     try:
         if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
-            from gateway.interface import authenticator
+            from connserver.auth.tokens import secret_exposure
 
-            authenticator(config.auth, str)
+            # Root runs `upgrade`, and must find what the service's own account would refuse at its restart.
+            owner = Locations(config).owner
+            if problem := secret_exposure(config.auth, uid=owner.uid, gid=owner.gid):
+                faults.append(Fault(str(config.auth.secret_file), 0, problem))
     except ConfigError as error:
         faults += error.faults
     if config.https.domain and (reason := system.why_unsupported("domain")):
@@ -94,18 +97,14 @@ def certificate_problem(config: ClusterConfig) -> Finding:
 
 
 def exposed_secrets(config: ClusterConfig) -> Finding:
-    """Note the secret files that other users can read."""
+    """Note the secret files that other users can read. `file_faults` checks the login secret."""
     notes = []
-    if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
-        from gateway.interface import authenticator
-
-        notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
     files = {*secret_files(config)} - {config.auth.secret_file, config.gateway.tls_certificate_file}
     for file in sorted(filter(None, {*files, config.gateway.tls_key_file})):
         with suppress(OSError), file.open("rb") as stream:
             if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
-    return Finding(note="; ".join(filter(None, notes)))
+    return Finding(note="; ".join(notes))
 
 
 def unreadable_secrets(config: ClusterConfig) -> Finding:
