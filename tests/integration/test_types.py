@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 MCS = shutil.which("mcs")
 
 PYTHON = """\
-from game_types import ClanPromoteResult, Client, Color, Match, Rank, Result2, Rights, SyncClient, SyncMatch
+from game_types import ClanPromoteResult, Client, Color, Match, Rank, Rights, SyncClient, SyncMatch
 
 async def play(me: Client) -> None:
     match: Match = await me.join("match", mode="duel", color="blue")
@@ -50,7 +50,7 @@ async def play(me: Client) -> None:
     count: int = (await me.call("chat.count"))["result"]
     count = me.shared["coins"]
     named: ClanPromoteResult = await me.call("clan.promote", rank=2, color="default", rights=3)
-    old: Result2 = await me.call("clan.promote", rank=Rank.LEADER, color=Color.DEFAULT, rights=Rights.KICK)
+    named = await me.call("clan.promote", rank=Rank.LEADER, color=Color.DEFAULT, rights=Rights.KICK)
     Rank.KING  # wrong
     count = me.game_state("live").shared["factor"]
     me.game_state("live").shared["secret"]  # wrong
@@ -88,7 +88,7 @@ with SyncClient("127.0.0.1:9000", game_loop=True) as game:
 TYPESCRIPT = """\
 import { Client } from "./connserver.min.js";
 import type { Client as Plain, Room, Fields } from "./connserver.js";
-import type { ClanPromoteResult, Game, Rank as RankType, Result2 } from "./game.js";
+import type { ClanPromoteResult, Game, Rank as RankType } from "./game.js";
 import { Color, Rank, Rights } from "./values.js";
 
 const me = await Client.open<Game>("127.0.0.1:9000", { user: "ann" });
@@ -122,7 +122,7 @@ await (await me.join("turn-based")).call("match.buy", { item: "hat" });
 (await me.call("chat.count")).result.toFixed();
 me.shared.coins.toFixed();
 const named: ClanPromoteResult = await me.call("clan.promote", { rank: 2, color: "default", rights: 3 });
-const old: Result2 = await me.call("clan.promote", { rank: Rank.LEADER, color: Color.DEFAULT, rights: 0 });
+await me.call("clan.promote", { rank: Rank.LEADER, color: Color.DEFAULT, rights: 0 });
 const rank: Rank = named.result, leader: RankType.LEADER = 2, rights: Rights = Rights.KICK | Rights.INVITE;
 const member: RankType.MEMBER = 2;  // wrong
 RankType.LEADER;  // wrong
@@ -182,8 +182,8 @@ static class Play
         await game.ChatSay();  // wrong
         await game.ChatAny(new Map { ["any"] = turn });
         turn = (await game.ChatCount()).Result + game.Shared.Coins + game.LiveState.Factor;
-        Task<Game.Result2Fields> old = game.ClanPromote(2, Game.ColorEnum.DarkRed, Game.RightsEnum.Kick);
-        Game.ClanPromoteResultFields named = await old;
+        var promoting = game.ClanPromote(2, Game.ColorEnum.DarkRed, Game.RightsEnum.Kick);
+        Game.ClanPromoteResultFields named = await promoting;
         isApplied = Equals(named.Result, Game.RankEnum.Leader);
         named = await game.ChatCount();  // wrong
         turn = hat + owner;  // wrong
@@ -302,9 +302,10 @@ def test_any_name_produces_valid_files(tmp_path: Path) -> None:
     assert "SyncRoom2 = client.SyncRoom" in python
     assert "self: int, fixed: int | None, method: str" in python
     assert "interface string2 {" in typescript and "interface string {" not in typescript
-    # The names that release 0.6.0 generates come first.
-    assert "interface Later {" in typescript and "interface AFirstResult {\n  y:" in typescript
-    assert "Later2 } }): AFirstResult2;" in typescript and "type Key = 1;" in typescript
+    # Of two types with one name, the later gets a number.
+    assert "type Later = " in typescript and "interface Later2 {" in typescript
+    assert "Later } }): AFirstResult;" in typescript and "interface AFirstResult2 {\n  y:" in typescript
+    assert "type Key = 1;" in typescript
     if MCS is None:
         pytest.skip("needs mcs for the C# file")
     (tmp_path / "Any2Room.cs").write_text(write_csharp(read_game([tmp_path]), "Any2Room"))

@@ -150,7 +150,7 @@ def write_csharp(game: Game, name: str) -> str:
         f"/// <summary>What the plugins share of the user's own object.</summary>\n"
         f"public {shared} Shared => new {shared}(Client.Shared);",
         f"public {game_class}(Client client)\n{{\n    Client = client;\n}}",
-        *(_method(game, method, "Client", names) for method in game.methods),
+        *(_method(method, "Client", names) for method in game.methods),
         *(_join(room, names) for room in game.rooms),
         *(_join_world(world, names) for world in game.worlds),
         *(
@@ -159,9 +159,9 @@ def write_csharp(game: Game, name: str) -> str:
             for state, record in game.states.items()
         ),
         HELPERS,
-        *(_room(game, room) for room in game.rooms),
-        *(_world(game, world) for world in game.worlds),
-        *(_record(name, members, game.numbered_results.get(name)) for name, members in records.items()),
+        *(_room(room) for room in game.rooms),
+        *(_world(world) for world in game.worlds),
+        *(_record(name, members) for name, members in records.items()),
         *(_enum(_name(f"{name}Enum", names), enum) for name, enum in game.enums.items()),
     ]
     return f"{HEADER % game_class}\n{_indented(_block(f'public sealed class {game_class}', parts))}\n}}\n"
@@ -213,7 +213,7 @@ def _enum(class_: str, enum: Enumeration) -> str:
     return _block(f"public static class {class_}", ["\n".join(constants)])
 
 
-def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str:
+def _record(name: str, members: tuple[Member, ...]) -> str:
     class_ = _class(name)
     names = {class_, *RESERVED}
     fields = []
@@ -224,9 +224,6 @@ def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str
             shape = replace(shape, can_be_null=True)
         read = shape.read(f"Fields.Get({key})", f"Fields.{GETTERS[shape.received]}({key})")
         fields.append(f"public {shape.declared_name} {_name(member.name, names)} => {read};")
-    if numbered:
-        conversion = f"public static implicit operator {class_}({_class(numbered)} reply)"
-        fields.append(f"{conversion} => new {class_}(reply.Fields);")
     constructor = f"public readonly Map Fields;\n\npublic {class_}(Map fields)\n{{\n    Fields = fields;\n}}"
     parts = [constructor]
     if fields:
@@ -234,7 +231,7 @@ def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str
     return _block(f"public sealed class {class_}", parts)
 
 
-def _room(game: Game, room: RoomKind) -> str:
+def _room(room: RoomKind) -> str:
     class_ = _room_class(room)
     shared = _class(room.shared)
     names = {class_, *RESERVED}
@@ -242,13 +239,13 @@ def _room(game: Game, room: RoomKind) -> str:
         "public readonly Room Room;",
         f"public {shared} Shared => new {shared}(Room.Shared);",
         f"public {class_}(Room room)\n{{\n    Room = room;\n}}",
-        *(_method(game, method, "Room", names) for method in room.methods),
+        *(_method(method, "Room", names) for method in room.methods),
         *(_input(method, "Room", names) for method in room.methods if method.is_input),
     ]
     return _block(f"public sealed class {class_}", parts)
 
 
-def _world(game: Game, world: World) -> str:
+def _world(world: World) -> str:
     class_ = world.class_name
     own = _class(world.own)
     names = {class_, "World", "Own", *RESERVED}
@@ -259,7 +256,7 @@ def _world(game: Game, world: World) -> str:
         f"public {own} Own => new {own}(World.Me.Fields);",
         *([f"public {state} {_name('state', names)} => new {state}(World.State);"] if state else []),
         f"public {class_}(WorldView world)\n{{\n    World = world;\n}}",
-        *(_method(game, method, "World", names) for method in world.methods),
+        *(_method(method, "World", names) for method in world.methods),
         *(_input(method, "World", names) for method in world.methods if method.is_input),
         *(
             "/// <summary>The entity's fields, or null if it is of another kind.</summary>\n"
@@ -287,7 +284,7 @@ def _join(room: RoomKind, names: set[str]) -> str:
     )
 
 
-def _method(game: Game, method: Method, target: str, names: set[str]) -> str:
+def _method(method: Method, target: str, names: set[str]) -> str:
     parameters, fields = _arguments(method)
     call = f"{target}.Call({json.dumps(method.name)}, {fields})"
     name = _name(method.name, names)
@@ -295,8 +292,7 @@ def _method(game: Game, method: Method, target: str, names: set[str]) -> str:
         case Record("Done"):
             return f"public Task {name}({parameters}) =>\n    {call};"
         case Record(result):
-            # Programs may have variables of this `Task`, which converts to no other.
-            class_ = _class(game.numbered_results.get(result, result))
+            class_ = _class(result)
             return f"public async Task<{class_}> {name}({parameters}) =>\n    new {class_}(await {call});"
     return f"public Task<Map> {name}({parameters}) =>\n    {call};"
 

@@ -92,7 +92,6 @@ class Game:
 
     `states` names the record of each `GameState` that has shared fields, and `watched` that of each kind that
     clients can watch.
-    `numbered_results` leads from a record such as `ShopBuyResult` to its former name, such as `Result2`.
     """
 
     shared: str
@@ -102,7 +101,6 @@ class Game:
     worlds: tuple[World, ...] = ()
     states: dict[str, str] = field(default_factory=dict)
     enums: dict[str, Enumeration] = field(default_factory=dict)
-    numbered_results: dict[str, str] = field(default_factory=dict)
     watched: dict[str, str] = field(default_factory=dict)
 
 
@@ -116,8 +114,6 @@ class _Reader:
 
     def __init__(self, table: Any) -> None:
         self._table = table
-        self._is_second_pass = False
-        self._numbered_results: dict[str, str] = {}
         self._classes: dict[str, str] = {}
         for kind in sorted(table.rooms):
             self._classes[kind] = unique_name(
@@ -132,15 +128,7 @@ class _Reader:
         )
 
     def read(self) -> Game:
-        """Describe the game twice. The first pass gives out the names that release 0.6.0 generates.
-
-        Clients' code uses those, so enums and named results must not displace them.
-        """
-        self._describe()
-        self._is_second_pass = self._shapes.names_enums = True
-        return replace(self._describe(), enums=self._shapes.enums, numbered_results=self._numbered_results)
-
-    def _describe(self) -> Game:
+        """Describe the game."""
         shapes = self._shapes
         table = self._table
         shared = self._shared("User", table.kinds.by_name[table.kinds.user])
@@ -161,7 +149,7 @@ class _Reader:
         for stored in sorted(table.watch_hooks):
             name = table.renamed_kinds.current(stored)
             watched[name] = self._shared(class_name(name), table.kinds.by_name[stored])
-        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states, watched=watched)
+        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states, shapes.enums, watched)
 
     def _world(self, world: WorldKind) -> World:
         avatar = world.avatar
@@ -301,12 +289,7 @@ class _Reader:
                 return returned
             case Primitive("null"):
                 return self._empty_result()
-        numbered = self._shapes.add("Result", (Member("result", returned),))
-        if not self._is_second_pass:
-            return numbered
-        named = self._shapes.add(f"{class_name(method)}Result", numbered.members)
-        self._numbered_results[named.name] = numbered.name
-        return named
+        return self._shapes.add(f"{class_name(method)}Result", (Member("result", returned),))
 
     def _empty_result(self) -> Type:
         """Return the type of a reply that only reports success."""

@@ -38,13 +38,12 @@ class Enumeration:
 class Shapes:
     """Collects the members of every record in `records`, by name. No record gets a `reserved` name.
 
-    With `names_enums`, it also collects `enums`, and the `cls` of a `Choice` of a whole enum is its name.
+    It also collects `enums`, and the `cls` of a `Choice` of a whole enum is its name.
     """
 
     def __init__(self, reserved: Set[str]) -> None:
         self.records: dict[str, tuple[Member, ...]] = {}
         self.enums: dict[str, Enumeration] = {}
-        self.names_enums = False
         self._reserved = reserved
 
     def add(self, preferred: str, members: tuple[Member, ...]) -> Record:
@@ -71,10 +70,10 @@ class Shapes:
 
     def _named(self, type_: Type) -> Type:
         match type_:
-            case Choice(_, (Enum() as first, *_) as members) if self.names_enums:
+            case Choice(_, (Enum() as first, *_) as members):
                 name = self._add_enum(type(first))
                 return replace(type_, cls=name) if members == tuple(type(first)) else type_
-            case Primitive(cls=flags) if self.names_enums and isinstance(flags, EnumType):
+            case Primitive(cls=flags) if isinstance(flags, EnumType):
                 self._add_enum(type_.cls)
             case Record(name, members):
                 return self.add(

@@ -25,7 +25,7 @@ func play(client: ConnServerClient) -> void:
 	print(duel.input_match_steer(1, 0) + 1)
 	game.chat_say("hi")
 	var reply := await game.clan_promote(Game.RankEnum.LEADER, Game.ColorEnum.DARK_RED, Game.RightsEnum.KICK)
-	print(Game.ClanPromoteResultFields.new(reply.result).result, Game.Result2Fields.new(reply.result).result)
+	print(Game.ClanPromoteResultFields.new(reply.result).result)
 	print(duel.shared.ends + game.shared.coins + game.live_state.factor)
 	var realm := await game.join_realm()
 	for entity: ConnServerEntity in realm.world.entities.values():
