@@ -4,7 +4,7 @@ The serving gateway comes first, under the name that the browser used. The other
 was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway.
 
 A page of `dev` that was opened at localhost or an IP address gets the gateways' own addresses instead, as
-`host:port` unless they use TLS. Released games rely on that form.
+`host:port` unless they use TLS.
 """
 
 from __future__ import annotations

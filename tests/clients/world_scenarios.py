@@ -239,19 +239,6 @@ SCENARIOS: dict[str, list[Step]] = {
         *log_in(),
         *join(whole() | PARTY, [*ARRIVED[:2], *PARTY_TOLD, ARRIVED[2]]),
     ],
-    "an earlier server is joined without chunks": [
-        *log_in(),
-        {"at": 100, "join_world": "realm"},
-        *(
-            {
-                "reply": "room.join",
-                "fields": {"status": 1, "error": "bad_argument", "reason": unknown},
-                "asked": ["room.join"],
-            }
-            for unknown in ("floors", "chunks")
-        ),
-        *join(whole())[1:],
-    ],
     "the first frame follows the reply, and a second join shares the first": [
         *log_in(),
         {"at": 100, "join_world": "realm", "asked": ["room.join"]},

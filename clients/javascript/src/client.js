@@ -262,12 +262,7 @@ export class Client extends Shares {
   async #joinWorld(world, chunks) {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
-      // Servers of earlier releases refuse the newer arguments.
-      const retry = fields => error => {
-        if (error.error !== "bad_argument") throw error;  // not Promise.reject, which scripts/generate/minify would rename
-        return this.join(name, fields);
-      };
-      const room = await this.join(name, { chunks, floors: true }).catch(retry({ chunks })).catch(retry());
+      const room = await this.join(name, { chunks, floors: true });
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
         if (!wasMember) await room.leave();

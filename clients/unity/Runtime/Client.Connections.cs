@@ -8,7 +8,7 @@ namespace ConnServer
     // Connects to the gateways in turn, and fails over when one is silent.
     public sealed partial class Client
     {
-        const string Name = "connserver-unity/1 any-keys";
+        const string Name = "connserver-unity/1";
         const long PatientMs = 10000;
         /// <summary>Silent checks before failing over; the earlier ones send a ping.</summary>
         const int Checks = 3;

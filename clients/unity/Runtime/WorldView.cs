@@ -142,21 +142,7 @@ namespace ConnServer
         // --- for the client ---
 
         /// <summary>Joins the room that stands for the membership.</summary>
-        internal async Task<Room> JoinRoom(bool hasFloors = true)
-        {
-            var fields = new Map { ["chunks"] = loadsChunks };
-            if (hasFloors)
-                fields["floors"] = true;
-            try
-            {
-                return await client.Join(Name, fields);
-            }
-            catch (CallError error) when (error.Error == "bad_argument")
-            {
-                // Servers of earlier releases refuse the newer arguments.
-                return await (hasFloors ? JoinRoom(hasFloors: false) : client.Join(Name));
-            }
-        }
+        internal Task<Room> JoinRoom() => client.Join(Name, new Map { ["chunks"] = loadsChunks, ["floors"] = true });
 
         /// <summary>Takes over the room that stands for the membership.</summary>
         internal void Attach(Room joined)

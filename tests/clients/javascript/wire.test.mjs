@@ -37,7 +37,7 @@ test("an input that the gateway could not read throws, and takes no number", asy
   assert.equal(room.input("move"), 1);
 });
 
-test("an older server gets a bounded number of calls, which are never resent", async context => {
+test("inputs of a method that is not streamed become a bounded number of calls, which are never resent", async context => {
   const peer = await enter(context, { inputs: undefined }), { room, sent } = peer;
   const numbers = Array.from({ length: 40 }, () => room.input("move", { dx: 1 }));
   assert.deepEqual([sent.length, numbers[31], numbers[32]], [32, 32, 0]);

@@ -289,17 +289,3 @@ test("a refused join has the server's reason", async () => {
   await assert.rejects(joining, { reason: "banned" });
   await peer.close();
 });
-
-test("an earlier server is joined without chunks", async () => {
-  const peer = await connect(), joining = peer.client.world("realm", { chunks: false });
-  const reply = fields => peer.receive({ msg: "room.join", id: requests(peer, "room.join").at(-1).id, ...fields });
-  for (const reason of ["floors", "chunks"]) {
-    reply({ status: 1, error: "bad_argument", reason });
-    await settle();
-  }
-  peer.receive(whole({ self }));
-  reply({ status: 0, room: "realm", seq: 0, key: "me" });
-  await joining;
-  assert.deepEqual(requests(peer, "room.join").map(join => [join.chunks, join.floors]), [[false, true], [false, undefined], [undefined, undefined]]);
-  await peer.close();
-});

@@ -9,7 +9,7 @@ const Login := preload("login.gd")
 const Session := preload("session.gd")
 const Silence := preload("silence.gd")
 const State := ConnServerClient.State
-const NAME := "connserver-godot/1 any-keys"
+const NAME := "connserver-godot/1"
 const LOGOUT_MS := 2000
 const LONGEST_FRAME_MS := 250
 const NO_PLACE := -1
@@ -473,9 +473,7 @@ func _reply(reply: Dictionary) -> void:
 	elif reply.msg == "hello":
 		var limits: Dictionary = reply.get("limits", {})
 		if not is_nan(_hello_at):
-			# A gateway of 0.8.0 has one limit for all connections.
-			var bytes_per_s: float = limits.get("bytes_per_s", relay_bytes_per_s)
-			relay_bytes_per_s = int(limits.get("relay_bytes_per_s", bytes_per_s))
+			relay_bytes_per_s = int(limits.get("relay_bytes_per_s", relay_bytes_per_s))
 			is_dev = reply.get("dev", false)
 			_passes_slots = reply.get("line", false)
 			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000, reply)

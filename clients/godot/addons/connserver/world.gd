@@ -137,9 +137,6 @@ func leave() -> ConnServerReply:
 func _join() -> void:
 	var was_member: bool = name in _client._session.rooms and _client._session.rooms[name]._is_member
 	var room := await _client.join(name, {chunks = _loads_chunks, floors = true})
-	for fields: Dictionary in [{chunks = _loads_chunks}, {}]:
-		if room.error == "bad_argument":  # servers of earlier releases refuse the newer arguments
-			room = await _client.join(name, fields)
 	if not room.error and not me:
 		if room._end_reason:
 			room = ConnServerRoom._failed(name, _client, room._not_a_member("forbidden"))

@@ -52,13 +52,9 @@ class Place:
 
 @dataclass
 class Cluster:
-    """Serves one session as docs/reference/protocol.md specifies.
-
-    With `repeats`, it replays history to a member that joins again, as earlier releases do.
-    """
+    """Serves one session as docs/reference/protocol.md specifies."""
 
     random: Random
-    repeats: bool
     places: dict[str, Place] = field(default_factory=dict)
     replies: dict[int, Message] = field(default_factory=dict)
     sent: deque[Message] = field(default_factory=deque)
@@ -141,7 +137,7 @@ class Cluster:
             return
         place = self.place(name)
         again, place.since = place.since is not None, max(0, place.seq - history)
-        more = [] if again and not self.repeats else place.events(place.since)
+        more = [] if again else place.events(place.since)
         reply["seq"] = place.seq
         if name == PLAIN:
             self.sent += [reply, *more, place.whole()]
@@ -161,7 +157,7 @@ class Program:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.cluster = Cluster(self.random, repeats=seed % 2 == 0)
+        self.cluster = Cluster(self.random)
         self.now = 0.0
         self.attempt = 0
         self.asked: deque[Message] = deque()

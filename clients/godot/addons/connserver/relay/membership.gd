@@ -11,8 +11,6 @@ var room: ConnServerRoom
 ## The peer ID that the server has confirmed; 0 if there is none.
 var id := 0
 var invitation := ""
-## The version of the Relay's methods. It is 1 while a server of 0.8.0 may run.
-var version := 1
 
 var _client: ConnServerClient
 var _part: String
@@ -36,9 +34,7 @@ func join(role: String, fields: Dictionary) -> ConnServerReply:
 		invitation = selected.result.get("invitation", "")
 		request = {room = selected.result.room}
 	elif _is_anonymous and _former_peers:
-		var joined := await _join_room(request.merged({former_peers = _former_peers.duplicate()}))
-		if joined.error != "bad_argument":  # a server of 0.8.0 does not know the argument
-			return joined
+		request.former_peers = _former_peers.duplicate()
 	return await _join_room(request)
 
 
@@ -55,7 +51,6 @@ func register(role: String, wanted_id: int, max_clients: int) -> ConnServerReply
 	var fields := {room = room.name, role = role, peer = wanted_id, max_clients = max_clients}
 	var reply := await _call("relay.connect", fields)
 	id = int(reply.result.get("peer", 0))
-	version = int(reply.result.get("version", 1))
 	if _is_anonymous and role == "any" and id > MultiplayerPeer.TARGET_PEER_SERVER:
 		_former_peers.append(id)
 		if _former_peers.size() > MAX_FORMER_PEERS:
@@ -82,15 +77,11 @@ func update_admission(is_locked: bool) -> void:
 
 ## For the host: keeps matchmaking from returning a client to this match.
 func bar(peer: int) -> void:
-	if version > 1:
-		_client._call("relay.bar", {room = room.name, peer = peer}, PATIENCE_MS)
+	_client._call("relay.bar", {room = room.name, peer = peer}, PATIENCE_MS)
 
 
 func remove(peer: int) -> void:
-	var fields := {room = room.name, peer = peer}
-	if version > 1:
-		fields.bars = false
-	_client._call("relay.remove", fields, PATIENCE_MS)
+	_client._call("relay.remove", {room = room.name, peer = peer, bars = false}, PATIENCE_MS)
 
 
 ## Leaves the room. The requests are sent before this first waits, so it also works when the game quits.

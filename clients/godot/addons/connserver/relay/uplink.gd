@@ -18,7 +18,6 @@ const SIZE_BYTES := 18  # one entry of `sizes`
 var _link: Link
 var _room: ConnServerRoom
 var _id: int
-var _version: int
 var _bytes := INF
 var _messages := INF
 var _flushed_at := 0
@@ -30,7 +29,6 @@ func _init(link: Link, membership: Membership) -> void:
 	_link = link
 	_room = membership.room
 	_id = membership.id
-	_version = membership.version
 
 
 ## Sends at the end of a frame. Polls do not postpone that, or later packets would be a frame late.
@@ -94,13 +92,8 @@ func _send_batch(peers: Array, datagrams: Dictionary[int, PackedByteArray]) -> v
 		var half := peers.size() >> 1  # a single datagram always fits
 		_send_batch(peers.slice(0, half), datagrams)
 		_send_batch(peers.slice(half), datagrams)
-	elif _version > 1:
-		_send("relay.send", {peer = _id, sizes = sizes, data = data}, size)
-	elif _id == MultiplayerPeer.TARGET_PEER_SERVER:
-		_send("relay.to_clients", {sizes = sizes, data = data}, size)
 	else:
-		var uncompressed := Marshalls.raw_to_base64(batch)
-		_send("relay.to_host", {peer = _id, data = uncompressed}, uncompressed.length())
+		_send("relay.send", {peer = _id, sizes = sizes, data = data}, size)
 
 
 func _send(method: String, arguments: Dictionary, size: int) -> void:
