@@ -12,10 +12,7 @@ import sys
 from connserver.client import machine as module
 from connserver.client import transports
 
-if hasattr(module, "Options"):  # up to 0.2.0
-    machine = module.Machine(module.Options(), dict, float)
-else:
-    machine = module.Machine(module.Session(None, None), dict, float)
+machine = module.Machine(module.Session(None, None), dict, float)
 machine.start(0.0)
 print(json.dumps(machine.opened(1, 0.0)[0].message))  # type: ignore[union-attr]  # it is a Send
 of = vars(transports)

@@ -1,4 +1,4 @@
-"""Runs each test once per release."""
+"""Tests of stored data run once per release, and tests of programs with the last release."""
 
 from __future__ import annotations
 
@@ -10,3 +10,8 @@ from tests.compatibility.releases import RELEASES, Release
 @pytest.fixture(scope="session", params=RELEASES)
 def release(request: pytest.FixtureRequest) -> Release:
     return Release.shared(request.param)
+
+
+@pytest.fixture(scope="session")
+def last_release() -> Release:
+    return Release.last()

@@ -11,7 +11,6 @@ import json
 import re
 import sys
 from importlib import import_module
-from importlib.util import find_spec
 from typing import Any, NoReturn
 
 import click
@@ -65,7 +64,7 @@ def print_surface(command: click.Command, *_: Any, **__: Any) -> NoReturn:
     """Replace the command line's `main`, so that only the name `connserver.cli:main` has to be stable."""
     import connserver
 
-    names = {module: names_of(module) for module in json.load(sys.stdin) if find_spec(module)}
+    names = {module: names_of(module) for module in json.load(sys.stdin)}
     commands = click.Context(command).to_info_dict()["command"]
     print(json.dumps({"origin": connserver.__file__, "names": names, "commands": commands}, default=str))
     sys.exit()

@@ -1,5 +1,4 @@
-"""Replaces `tests/native.py` for the tests of a release: it has the same names, but uses only public
-commands.
+"""Replaces `tests/support/native.py` for the tests of a release, without using any internal module.
 
 The release's own file imports internal modules, which can move. The samples are built before the tests run.
 """
@@ -11,7 +10,7 @@ from typing import NoReturn
 
 import pytest
 
-PLUGINS = Path(__file__).resolve().parents[1] / "plugins"
+PLUGINS = Path(__file__).resolve().parents[2] / "plugins"
 
 
 def loaded(name: str) -> Path:

@@ -1,9 +1,8 @@
-"""Runs a release's own tests against the current code, as far as they use only public interfaces.
+"""Runs the last release's own tests against the current code, as far as they use only public interfaces.
 
-    python -m tests.compatibility.released_tests [RELEASE [pytest arguments]]
+    python -m tests.compatibility.released_tests [pytest arguments]
 
-The default is the last release. A test may fail only if changed_results.toml says why its expectation no
-longer holds, and must fail if it is listed there.
+A test may fail only if changed_results.toml lists it under an upgrade step, and must fail if it is listed.
 """
 
 from __future__ import annotations
@@ -13,23 +12,24 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 from xml.etree import ElementTree
 
+from tests.compatibility.accepted_breaks import FILE, accepted_breaks
 from tests.compatibility.public_tests import PublicTests
+from tests.compatibility.upgrade_steps import apply_upgrade_steps
 from tests.support.commits import RELEASE_COMMITS, ROOT, unpack
 
 FOLDERS = ("tests/unit/connserver", "tests/unit/partition", "tests/plugins")
 """The other tests concern the repository, or start processes through internal harnesses."""
 ACCELERATORS = ("tests.support.assembled", "tests.support.idle")
 """These helpers use internals only to save time, so their current versions are used."""
-CHANGED_RESULTS = Path(__file__).with_name("changed_results.toml")
 
 
 def prepare(release: str, folder: Path) -> None:
     """Write the public part of a release's tests into a folder, without the release's product."""
     unpack(release, folder)
+    apply_upgrade_steps(folder / "tests")
     tests = PublicTests(folder, ACCELERATORS)
     for path in sorted(path for name in FOLDERS for path in (folder / name).rglob("test_*.py")):
         tests.reduce(".".join(path.relative_to(folder).with_suffix("").parts))
@@ -63,18 +63,18 @@ def failures_of(release: str, arguments: list[str]) -> set[str]:
         }
 
 
-def main(release: str = next(reversed(RELEASE_COMMITS)), *arguments: str) -> int:
-    changes = tomllib.loads(CHANGED_RESULTS.read_text(encoding="utf-8")).get(release, [])
-    listed = {test for change in changes for test in change["tests"]}
-    failed = failures_of(release, list(arguments))
-    problems = [f"{test} fails; fix the code, or give the reason" for test in sorted(failed - listed)]
+def main(arguments: list[str]) -> int:
+    release = next(reversed(RELEASE_COMMITS))
+    listed = {test for each in accepted_breaks() for test in each.tests}
+    failed = failures_of(release, arguments)
+    problems = [f"{test} fails; fix the code, or accept the break" for test in sorted(failed - listed)]
     if not arguments:
-        problems += [f"{test} passes; remove it" for test in sorted(listed - failed)]
+        problems += [f"{test} passes; remove its entry" for test in sorted(listed - failed)]
     for problem in problems:
-        print(f"{problem} in {CHANGED_RESULTS.relative_to(ROOT)}")
-    print(f"{release}: {len(failed)} tests fail, {len(failed & listed)} of them for a recorded reason")
+        print(f"{problem} in {FILE.relative_to(ROOT)}")
+    print(f"{release}: {len(failed)} tests fail, {len(failed & listed)} of them for an accepted break")
     return int(bool(problems))
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(main(sys.argv[1:]))

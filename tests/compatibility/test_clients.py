@@ -1,4 +1,4 @@
-"""The Python client of a release can read what today's gateway sends to it."""
+"""The Python client of the last release can read what today's gateway sends to it."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from tests.support.gateway_connection import Waiting
 CLIENT = Path(__file__).with_name("client.py")
 
 
-def test_a_client_can_read_maps_with_any_keys(release: Release) -> None:
+def test_a_client_can_read_maps_with_any_keys(last_release: Release) -> None:
     def client(stdin: str = "") -> list[Any]:
-        done = run_python("-P", CLIENT, environment=release.environment, stdin=stdin)
+        done = run_python("-P", CLIENT, environment=last_release.environment, stdin=stdin)
         return [json.loads(line) for line in output_of(done).splitlines()]
 
     (hello,) = client()
@@ -33,7 +33,7 @@ def test_a_client_can_read_maps_with_any_keys(release: Release) -> None:
     world.client.writer.flush()
 
     scores, *received = client(world.wire.written.decode())[2:]  # after its hello and the reply to it
-    assert scores["by"]["ann"] == 1 and sorted(scores["by"].values()) == [1, 2, 3]
+    assert scores["by"] == {"ann": 1, "ann smith": 2, "": 3}
     state: Message = {}
     counts = []
     for move in received:

@@ -1,0 +1,33 @@
+"""Edits the last release's tests as the changelog tells users to, where a step is a mere rename."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+
+def apply_upgrade_steps(folder: Path) -> None:
+    """Replace `TestWorld(partitions=)` with `TestWorld(groups=)` in the Python files below a folder.
+
+    Helpers pass the argument on, some of them in `**options`, so their parameters are renamed too.
+    """
+    for path in folder.rglob("*.py"):
+        source = path.read_text(encoding="utf-8")
+        if "partitions=" in source or "partitions:" in source:
+            path.write_text(_with_name_replaced(source, "partitions", "groups"), encoding="utf-8")
+
+
+def _with_name_replaced(source: str, old: str, new: str) -> str:
+    """Rename variables, parameters and keyword arguments, but neither attributes nor words in strings."""
+    tree = ast.parse(source)
+    for node in ast.walk(tree):
+        match node:
+            case ast.Name(name) if name == old:
+                node.id = new
+            case ast.arg(name) | ast.keyword(name) if name == old:
+                node.arg = new
+            case ast.Call(ast.Attribute(attr="parametrize"), [names, *_]):
+                for constant in ast.walk(names):
+                    if isinstance(constant, ast.Constant) and constant.value == old:
+                        constant.value = new
+    return ast.unparse(tree)
