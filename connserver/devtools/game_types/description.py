@@ -149,7 +149,16 @@ class _Reader:
         for stored in sorted(table.watch_hooks):
             name = table.renamed_kinds.current(stored)
             watched[name] = self._shared(class_name(name), table.kinds.by_name[stored])
-        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states, shapes.enums, watched)
+        return Game(
+            shared=shared,
+            methods=tuple(methods),
+            rooms=rooms,
+            records=shapes.records,
+            worlds=worlds,
+            states=states,
+            enums=shapes.enums,
+            watched=watched,
+        )
 
     def _world(self, world: WorldKind) -> World:
         avatar = world.avatar
