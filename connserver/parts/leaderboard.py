@@ -89,6 +89,8 @@ class Leaderboard(Part):
 
     @part.kind("door", undo="skip")
     class _Filter(Object):
+        IS_BOOKKEEPING = True
+
         last: int | None = None  # the score of the last place, if the board is full
         places: int = 0  # the size of the board when `last` was learned
         checksums: list[int] | None = None

@@ -44,6 +44,8 @@ class ProfileSearch(Part):
 
     @part.kind("sweep", undo="skip")
     class _Sweep(Object):
+        IS_BOOKKEEPING = True
+
         is_started: bool = False
 
     @part.hook("list-newcomer", "on_join")

@@ -68,6 +68,8 @@ class RoomList(Part):
     class _Rooms(Object):
         """The maps have the same keys: the names of the rooms, oldest first."""
 
+        IS_BOOKKEEPING = True
+
         last: int = 0  # the number of the newest room
         numbers: dict[str, int] = {}  # copied for each object
         values: dict[str, str] = {}  # of the field `by`

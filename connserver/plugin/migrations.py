@@ -75,6 +75,11 @@ def keeping_none(converted: Conversions) -> Conversions:
     return {path: (guarded(forward), back and guarded(back)) for path, (forward, back) in converted.items()}
 
 
+def builtin_of(convert: Convert) -> Convert | None:
+    """Return the `str`, `int` or `float` that `keeping_none` has wrapped, or None for another function."""
+    return convert.args[0] if isinstance(convert, partial) and convert.func is _unless_none else None
+
+
 def _unless_none(convert: Convert, value: Any) -> Any:
     # This code is part of the stored fingerprint of a game's migration, which an edit here would change.
     return None if value is None else convert(value)

@@ -9,10 +9,7 @@ from typing import TYPE_CHECKING, Any
 from connserver.limits import MIN_TIMER_PERIOD_S
 from connserver.plugin.checked_calls import checked_timer
 from connserver.plugin.context import Callback, Timer
-from connserver.plugin.rooms import RoomObject
-from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance
 from partition.declared.plugin_table import take_option
 from partition.kernel.handlers.effects import SetTimer
 
@@ -74,8 +71,6 @@ class RunTimer(Timer):
         owner = getattr(callback, "__self__", None)
         if not isinstance(owner, Object) or owner._oid in (self._oid, self._context.me):
             return
-        if isinstance(owner, RoomObject | Entity | GameState | Instance):
-            return  # released games may rely on that
         raise TypeError(
             f"timer {self._name!r}: its method is bound to {owner.ref}, but a timer runs on its own object; "
             "name the object with ctx.timer(…, on=…), or let it set the timer with ctx.call"

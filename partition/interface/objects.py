@@ -23,7 +23,7 @@ __all__ = [
     "DamagedObject",
     "Masking",
     "StoredPlugin",
-    "imported_code",
+    "has_earlier_code",
     "plugin_code",
     "read_fields",
     "running_plugins",
@@ -56,16 +56,10 @@ def running_plugins(images: Iterable[Image]) -> list[StoredPlugin]:
     return list(plugins.values())
 
 
-def imported_code(images: Iterable[Image]) -> list[Files]:
-    """Return the versions that workers import: those that run, and those whose migrations are needed."""
-    store = Store()
-    store.load(images)
-    code = read_code(store)
-    digests = []
-    for _, fields in readable(store.images(PLUGIN_SET_KIND)):
-        for plugin in PluginSet.of(fields).plugins:
-            digests += [each.digest for each in (plugin.chosen, *plugin.migration_sources)]
-    return [unpack(code[digest]) for digest in dict.fromkeys(digests) if digest in code]
+def has_earlier_code(images: Iterable[Image]) -> bool:
+    """Whether an earlier release has stored one of the plugins' versions."""
+    plugin_sets = readable(image for image in images if image.kind == PLUGIN_SET_KIND)
+    return any(PluginSet.of(fields).levels for _, fields in plugin_sets)
 
 
 def plugin_code(kind: str, fields: dict[str, Any]) -> list[tuple[str, str, str]]:

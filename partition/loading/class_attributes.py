@@ -28,9 +28,7 @@ _MUTATORS: Final = frozenset({
 })  # fmt: skip
 
 
-def check_attribute(
-    kind: KindDeclaration, owner: type, name: str, value: object, *, is_running: bool, is_test: bool
-) -> None:
+def check_attribute(kind: KindDeclaration, owner: type, name: str, value: object, *, is_test: bool) -> None:
     """Refuse or warn about an attribute without an annotation, which `owner` gives to a kind."""
     if name.isupper() or name.endswith("__") or _is_ours(owner) or not _is_mutable(value):
         return
@@ -44,7 +42,7 @@ def check_attribute(
         return
     if isinstance(value, _CONTAINERS) and not is_private:
         default = _suggested_default(value)
-        is_refused = not (is_running or is_table)
+        is_refused = not is_table
         problem = (
             f"kind {kind.name}, field {name!r}: its type is missing; write {name}: {type_of_default(value)} "
             f"= {default}, or {name.upper()} if it never changes: all objects would share the same value"

@@ -27,7 +27,6 @@ from connserver.world import Avatar, Entity, Instance
 from partition.context.checks import context_first
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.methods import Method, is_server_code
-from partition.loading.rename_assembly import former_method_names
 from partition.loading.signatures import read_method_signature
 
 HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
@@ -84,7 +83,7 @@ class ClassMethods:
         """Like `handler`, but an object of a subclass runs its override."""
         method = self.handler(name, getattr(self._cls, attribute), member=member, internal=internal)
         if self._base is RoomObject:
-            return method  # released rooms may have overrides with other parameters
+            return method  # a room's override can have other parameters
         return replace(method, function=_calling(attribute), attribute=attribute)
 
     # --- for clients ---
@@ -149,18 +148,14 @@ class ClassMethods:
 
     def _is_candidate(self, attribute: str, function: Callable[..., Any]) -> bool:
         """Whether a function is meant to take `(self, ctx, …)`, whatever its other parameters are."""
-        if self._yields_name(attribute):
-            if is_server_code(function):
-                return False  # built-in parts declare theirs, because a stored name can never change
-        elif self._base is RoomObject:
-            # Released rooms may have another name for `ctx`. Only a static method differs from its attribute.
-            return vars(self._owners(attribute)[0])[attribute] is function
+        if self._yields_name(attribute) and is_server_code(function):
+            return False  # built-in parts declare theirs, because a stored name can never change
         return list(parameters_of(function))[1:2] == ["ctx"]
 
     def _yields_name(self, attribute: str) -> bool:
-        """Whether release 0.7.0 could not call a method, so that its stored work must mean another one."""
+        """Whether stored work with a method's name can mean another function, which then keeps it."""
         if self._base is RoomObject:
-            # That release ignores the mixins that follow RoomObject, as in `class Duel(RoomObject, Clocks)`.
+            # It can predate the mixins that follow RoomObject, as in `class Duel(RoomObject, Clocks)`.
             order = self._cls.__mro__
             return order.index(self._owners(attribute)[0]) >= order.index(RoomObject)
         return self._base is Object
@@ -204,7 +199,7 @@ class ClassMethods:
         for function in filter(inspect.isfunction, functions):
             known = table.by_function.setdefault(function, method)
             if not known.yields_name:
-                continue  # release 0.7.0 stores this function under that name too
+                continue  # stored work has this function under that name
             # An earlier kind may override it, with optional parameters that this one lacks.
             is_closer = method.unbound is function and known.unbound is not function
             if is_closer or not method.yields_name:
@@ -212,10 +207,8 @@ class ClassMethods:
 
     def _is_taken(self, method: Method) -> bool:
         """Whether stored work with a method's name means another function."""
-        if other := self._table.internals.get(method.name):
-            return not other.attribute
-        # Otherwise the rename is refused, but a released game may have kept a helper of that name.
-        return method.yields_name and method.name in former_method_names(self._plugin)
+        other = self._table.internals.get(method.name)
+        return other is not None and not other.attribute
 
     def _owners(self, attribute: str) -> list[type]:
         """Return the classes that define an attribute, nearest first."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, NoReturn, get_type_hints
 
 from msgspec.structs import replace
 
@@ -32,7 +32,7 @@ def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str]
     """Return a stored field without markers. Raises TypeError, with advice."""
     type_ = read_annotation(annotation)
     if any(isinstance(each, Unknown) for each in walk(type_)):
-        type_ = _without_marks(annotation, warn)
+        _refuse_unknown(annotation)
     field = Field(
         name,
         compile_type(type_),
@@ -60,12 +60,10 @@ def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str]
     return replace(field, default=plain)
 
 
-def _without_marks(annotation: Any, warn: Callable[[str], None]) -> Type:
-    """Earlier releases load a field whose `Bounds` do not fit its type."""
-    type_ = read_annotation(get_type_hints(SimpleNamespace(__annotations__={"": annotation}))[""])
-    compile_type(type_)
-    warn("its Bounds do not fit its type, so nothing in its Annotated is enforced; remove them")
-    return type_
+def _refuse_unknown(annotation: Any) -> NoReturn:
+    """Raise TypeError for a type that cannot be stored, or else for the `Bounds` that do not fit it."""
+    compile_type(read_annotation(get_type_hints(SimpleNamespace(__annotations__={"": annotation}))[""]))
+    raise TypeError("its Bounds do not fit its type; remove them")
 
 
 def _has_own_bounds(type_: Type) -> bool:

@@ -19,7 +19,7 @@ TIME_LIMIT_S: Final = 2.0
 
 
 def warn_of_randomness(world: WorldDeclaration) -> None:
-    """Issue a `MapWarning` for each such map. It is no error, because released games must keep loading."""
+    """Issue a `MapWarning` for each such map."""
     for name, tiles in world.named_maps.items():
         if tiles.contents.generate is not None and (problem := _probe(tiles.contents)):
             source = source_of(tiles.contents.generate)

@@ -45,18 +45,14 @@ def marked_default(declared: KindDeclaration, plugin: Plugin, name: str, annotat
     sources = (source_of_attribute(owner, name) for owner, value in assigned if value is default)
     source = next(filter(None, sources), declared.source)
     label = f"kind {declared.name}, field {name!r}"
-    # Earlier releases dropped the marker, so a game in which it cannot apply must still load.
     if obstacle := _obstacle(marker, declared, plugin, name, annotation):
-        source.warn(
-            f"{label} is not `{word}` as in {base.__name__}: {obstacle}; use a field with another name"
-        )
-        return default
+        source.refuse(f"{label} cannot be `{word}` as in {base.__name__}: {obstacle}; rename the field")
     if isinstance(marker, Sensitive):
         return Sensitive(default)
     effect = "clients receive it" if isinstance(marker, Shared) else "a failover can set it back"
     source.warn(
-        f"{label} inherits `{word}` from {base.__name__}, so {effect}, unlike in earlier releases; to "
-        f"confirm that, repeat {word}(…) with its options around the new default"
+        f"{label} inherits `{word}` from {base.__name__}, so {effect}; to confirm that, "
+        f"repeat {word}(…) with its options around the new default"
     )
     if isinstance(marker, Shared):
         return replace(marker, default=default, is_inherited=True)

@@ -1,7 +1,4 @@
-"""Reports mistakes that would only show later: a list that all rooms share, a method that is never called.
-
-Plugins that a cluster runs already only get warnings, so that an update of the server stops no game.
-"""
+"""Reports mistakes that would only show later, such as a list that all rooms share."""
 
 from __future__ import annotations
 
@@ -20,12 +17,13 @@ from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import DECLARED, RoomObject, RoomTick
-from connserver.plugin.source_lines import SourceLine, source_of
+from connserver.plugin.source_lines import source_of
 from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.protocol.introspection import parameters_of
-from connserver.world import Entity
+from connserver.world import Avatar, Entity
 from partition.declared.plugin_table import PluginTable
 from partition.loading.class_attributes import check_attribute
+from partition.loading.class_methods import base_of
 
 Callback: TypeAlias = (
     MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration
@@ -35,16 +33,15 @@ BUILT_IN_TOPICS: Final = ("speech", "contact", "expiry", "ranked")
 """The topics that games name whether or not they use a part that guards them."""
 
 
-def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
+def report_mistakes(plugin: Plugin, *, is_test: bool) -> None:
     """Raise PluginLoadError or warn, with file and line, if the plugin has such a mistake."""
-    report = SourceLine.warn if is_running else SourceLine.refuse
     for kind in plugin.kinds:
         annotated = {name for base in kind.cls.__mro__ for name in inspect.get_annotations(base)}
         for owner, name, value in _attributes(kind.cls):
             if inspect.isfunction(value):
-                _check_method(kind, name, value, report)
+                _check_method(kind, name, value)
             elif name not in annotated:
-                check_attribute(kind, owner, name, value, is_running=is_running, is_test=is_test)
+                check_attribute(kind, owner, name, value, is_test=is_test)
     for function in (*plugin.user_callbacks, *(migration.function for migration in plugin.migrations)):
         _warn_if_suspending(function)
     callbacks: list[Callback] = [
@@ -61,11 +58,10 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
     for callback in (*callbacks, *plugin.presences, *plugin.logins, *plugin.profiles, *plugin.deletions):
         _warn_if_suspending(callback.function)
         if next(iter(parameters_of(callback.function)), "") == "self":
-            report(
-                callback.source,
+            callback.source.refuse(
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; move it "
                 "out, as (ctx, me, …), or write @method(…) if clients may call it, @every(…) in a room, or "
-                "nothing for timers and calls",
+                "nothing for timers and calls"
             )
 
 
@@ -79,15 +75,17 @@ def warn_of_missing_guards(table: PluginTable) -> None:
             )
 
 
-def _check_method(
-    kind: KindDeclaration, name: str, function: Callable[..., Any], report: Callable[[SourceLine, str], None]
-) -> None:
+def _check_method(kind: KindDeclaration, name: str, function: Callable[..., Any]) -> None:
     declared = getattr(function, DECLARED, None)
     if isinstance(declared, RoomTick) and not issubclass(kind.cls, RoomObject | Entity):
-        report(
-            source_of(function),
+        source_of(function).refuse(
             f"kind {kind.name}: @every is for rooms, so nothing calls {name}; write a function outside of "
-            "the class, with @plugin.every",
+            "the class, with @plugin.every"
+        )
+    base = Avatar if issubclass(kind.cls, Avatar) else base_of(kind.cls)
+    if name.startswith("on_") and hasattr(base, name) and declaration_of(kind.cls, name):
+        source_of(function).refuse(
+            f"kind {kind.name}: the server calls {name}, so it cannot have @method or @every; rename it"
         )
     if name == "__post_init__":
         source_of(function).warn(

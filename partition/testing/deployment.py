@@ -101,10 +101,10 @@ class Deployment:
         # None means that the whole previous import is reused; a list names the modules to take over.
         kept = previous.reusable(outdated)
 
-        def package_for(manifest: Manifest, runs_init: bool) -> SharedPackage:
-            if kept is None and runs_init:
+        def package_for(manifest: Manifest) -> SharedPackage:
+            if kept is None:
                 return previous
-            package = SharedPackage(manifest.name, manifest.folder, manifest.code, runs_init=runs_init)
+            package = SharedPackage(manifest.name, manifest.folder, manifest.code)
             package.take_over(previous, kept or [])
             return package
 
@@ -117,7 +117,7 @@ class Deployment:
                 raise
             # Some imports work only once in a process, such as one that registers a Prometheus metric.
             previous.journal.undo()
-            plugin = load_manifest(manifest, lambda *_: previous)
+            plugin = load_manifest(manifest, lambda _: previous)
         if isinstance(plugin.package, SharedPackage):
             latest.pop(folder, None)
             self._imports[manifest.name] = latest[folder] = plugin.package

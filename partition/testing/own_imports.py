@@ -82,12 +82,7 @@ class _Loader(SourceFileLoader):
         """Import the plugin's `__init__.py` and then this module, and mark both as the test's."""
         package = self.package()
         package.activate()
-        try:
-            package.hold(package.name)
-        except Exception:
-            if self.name_in_world == package.name:
-                raise
-            package.runs_init = False  # `import rules` does not depend on `__init__.py`
+        package.hold(package.name)
         self._module = package.hold(self.name_in_world)
         for name, module in package.modules.items():
             _modules.setdefault(name, module)

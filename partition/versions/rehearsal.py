@@ -1,15 +1,17 @@
-"""Tries an update of all plugins on a group's archived objects, outside its worker."""
+"""Tries plugins on a group's archived objects, outside its worker: the stored ones, and an update of all."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, partial
 from pathlib import Path
 
 from msgspec import Struct
 
+from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.active_settings import active_config
-from connserver.config.plugin_manifest import read_manifest
+from connserver.config.plugin_manifest import NATIVE, read_manifest
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS
 from connserver.plugin.impacts import Impact
@@ -17,9 +19,12 @@ from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
+from partition.objects.stored_form import readable
 from partition.objects.tables.bulk_load import BulkLoad
 from partition.versions.compatibility.declarations import Declarations, declarations_of
+from partition.versions.compatibility.scan import ScanResult
 from partition.versions.dry_load import lacks_migrations, needed_features
 from partition.versions.loading import DEFAULT_HANDLER_TIMEOUT_MS, PluginLoader
 from partition.versions.plugin_set import (
@@ -30,7 +35,13 @@ from partition.versions.plugin_set import (
     read_code,
     read_plugin_set,
 )
-from partition.versions.repairs import check_offline, refuse_unattended, with_folders
+from partition.versions.repairs import (
+    check_offline,
+    may_need_edits,
+    refuse_unattended,
+    repair_folders,
+    with_folders,
+)
 from partition.versions.staging import StagingFolder
 
 Probe = Callable[[Sequence[Path]], bool]
@@ -40,18 +51,23 @@ Probe = Callable[[Sequence[Path]], bool]
 class Findings(Struct, kw_only=True):
     """The result for all groups.
 
-    * `stored_loads`: the plugins in the cluster's state can be imported.
+    * `stored_loads`: the plugins in the cluster's state can be loaded. `stored_refusals` may say why not.
+    * `new_loads`: so can the new ones, whatever the game data.
     * `level`: the feature level that the new plugins need.
     * `lacks_migration_source`: a version whose migrations they may need cannot be imported.
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
     * `start_refusal`: why workers would not load them as their last resort.
+    * `loaded_folders`: those that workers would load instead of a backup's plugins; see `try_start`.
     """
 
     stored_loads: bool = True
+    stored_refusals: list[str] = []
+    new_loads: bool = True
     level: int = 0
     lacks_migration_source: bool = False
     refusal: str = ""
     start_refusal: str = ""
+    loaded_folders: list[str] = []
     impacts: list[Impact] = []
     resets: list[ResetField] = []
 
@@ -59,21 +75,31 @@ class Findings(Struct, kw_only=True):
 class Rehearser:
     """Adds one group after another to its `findings`. Code is unpacked in `folder`.
 
-    `config` is the new configuration, whose files will move to the directory `game`. With `probe`, the only
-    question is whether the stored plugins pass it.
+    `config` is the new configuration, whose files will move to the directory `game`. Without `game`, only
+    the stored plugins are tried. With `probe`, the only question is whether they pass it. With `is_upgrade`,
+    they must also read the objects as the release that stored them did.
     """
 
-    def __init__(self, config: ClusterConfig, game: Path, folder: Path, probe: Probe | None = None) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        game: Path | None,
+        folder: Path,
+        probe: Probe | None = None,
+        *,
+        is_upgrade: bool = False,
+    ) -> None:
         self.findings = Findings()
         self._config = config
         self._game = game
         self._probe = probe
+        self._is_upgrade = is_upgrade
         self._loader = PluginLoader(StagingFolder(folder), {}, blocked=self._config.local.blocked_plugin)
         self._code: dict[str, bytes] = {}
         self._probed: set[tuple[Path, ...]] = set()
 
     def add(self, group: int, snapshot: Snapshot) -> None:
-        """Try the update on a group. Its objects are read only if its plugins change."""
+        """Try the update on a group. Its objects are read only if its plugins or their rules change."""
         store = Store()
         store.load(snapshot.system_objects(PLUGIN_SET_LOCAL, CODE_LOCAL + PLUGIN_CODE_SLOTS))
         if (stored := read_plugin_set(store, snapshot.first_partition)) is None:
@@ -82,17 +108,30 @@ class Rehearser:
         if self._probe is not None:
             self._run_probe(self._probe, stored)
             return
-        running = PluginTable()
-        old = Declarations.unpack(stored.declarations)
+        objects = cache(partial(_read_objects, snapshot))
+        running = self._load_stored(stored)
         try:
-            running = self._loader.load(stored, self._code).table
-            old = declarations_of(running).with_history(old)
-        except PluginLoadError:
-            self.findings.stored_loads = False
-        try:
-            self._check(group, snapshot, stored, running, old)
+            if running is not None and self._is_upgrade:
+                remembered = Declarations.unpack(stored.declarations)
+                self._add_result(check_offline(objects(), stored, PluginTable(), remembered, running))
+            if self._game is not None:
+                self._check(group, objects, stored, running, self._game)
         except PluginLoadError as error:
             self.findings.refusal = str(error)
+
+    def _load_stored(self, stored: PluginSet) -> PluginTable | None:
+        findings = self.findings
+        try:
+            return self._loader.load(stored, self._code).table
+        except PluginLoadError as error:
+            findings.stored_loads = False
+            if str(error) not in findings.stored_refusals:
+                findings.stored_refusals.append(str(error))
+            return None
+
+    def _add_result(self, result: ScanResult) -> None:
+        self.findings.impacts += result.impacts
+        self.findings.resets += result.resets
 
     def _run_probe(self, probe: Probe, stored: PluginSet) -> None:
         copies = [copy for pair in self._loader.staged(stored, self._code) for copy in pair if copy]
@@ -102,8 +141,16 @@ class Rehearser:
             self.findings.stored_loads &= probe(folders)
 
     def _check(
-        self, group: int, snapshot: Snapshot, stored: PluginSet, running: PluginTable, old: Declarations
+        self,
+        group: int,
+        objects: Callable[[], Store],
+        stored: PluginSet,
+        running: PluginTable | None,
+        game: Path,
     ) -> None:
+        old = Declarations.unpack(stored.declarations)
+        if running is not None:
+            old = declarations_of(running).with_history(old)
         findings = self.findings
         loader = self._loader
         code = self._code
@@ -112,32 +159,32 @@ class Rehearser:
         kept = stored
         for plugin in stored.plugins:
             # A plugin that an operator has attached from another directory is not the deployment's to detach.
-            is_deployed = plugin.name in configured or Path(plugin.chosen.folder).is_relative_to(self._game)
+            is_deployed = plugin.name in configured or Path(plugin.chosen.folder).is_relative_to(game)
             if is_deployed and plugin.name not in folders:
                 kept = kept.detached(plugin.name)
         loadable = loader.without_unloadable_sources(kept, code)
         if loadable != kept:
             findings.lacks_migration_source = True
-        wanted = with_folders(self._with_attached(kept, folders), folders, loader, code, old)
-        table = loader.load(wanted, code).table
+        attached = self._with_attached(kept, folders)
+        try:
+            wanted = with_folders(attached, folders, loader, code, old, is_reload=running is not None)
+            table = loader.load(wanted, code).table
+        except PluginLoadError:
+            findings.new_loads = findings.lacks_migration_source  # then that version may be the cause
+            raise
         if wanted == kept:
             return
         for level, _ in needed_features(table).values():
             findings.level = max(findings.level, level)
         if not findings.stored_loads and lacks_migrations(old, table):
             findings.lacks_migration_source = True  # the running version would be that source
-        load = BulkLoad()
-        for _ in snapshot.read_into(load):
-            pass
-        store = load.finish()
         # If the files are those of the previous version, `deploy` rolls back instead of reloading.
         known = {each.digest for plugin in kept.plugins for each in (plugin.chosen, plugin.previous) if each}
         is_rollback = all(plugin.chosen.digest in known for plugin in wanted.plugins)
-        result = check_offline(store, stored, running, old, table, is_rollback=is_rollback)
-        findings.impacts += result.impacts
-        findings.resets += result.resets
+        running = running or PluginTable()
+        self._add_result(check_offline(objects(), stored, running, old, table, is_rollback=is_rollback))
         if not findings.stored_loads:
-            self._check_start(kept, store)
+            self._check_start(kept, objects(), game)
 
     def _with_attached(self, plugin_set: PluginSet, folders: dict[str, Path]) -> PluginSet:
         for name, folder in folders.items():
@@ -148,12 +195,12 @@ class Rehearser:
                 plugin_set = plugin_set.attached(name, version, DEFAULT_HANDLER_TIMEOUT_MS)
         return plugin_set
 
-    def _check_start(self, kept: PluginSet, store: Store) -> None:
+    def _check_start(self, kept: PluginSet, store: Store, game: Path) -> None:
         """The last resort attaches no plugin, and reads each from the directory that it had before."""
         folders = {each.name: Path(each.chosen.folder) for each in kept.plugins}
         for name, folder in folders.items():
-            if folder.is_relative_to(self._game):
-                folders[name] = self._config.file.parent / folder.relative_to(self._game)
+            if folder.is_relative_to(game):
+                folders[name] = self._config.file.parent / folder.relative_to(game)
         try:
             old = Declarations.unpack(kept.declarations)
             repaired = with_folders(kept, folders, self._loader, self._code, old)
@@ -165,3 +212,49 @@ class Rehearser:
             refuse_unattended(repaired, table, store)
         except PluginLoadError as error:
             self.findings.start_refusal = str(error)
+
+
+def try_start(config: ClusterConfig, images: Iterable[Image], folder: Path) -> Findings:
+    """Load the plugins among a backup's objects as its workers would. Code is unpacked in `folder`.
+
+    The plugins' folders may have the bug that a restore is to remove, so they stand in only for code that
+    cannot run here as it is: that of an earlier release, or a library for another machine.
+    """
+    store = Store()
+    store.load(images)
+    code = read_code(store)
+    loader = PluginLoader(StagingFolder(folder), {})
+    used: set[str] = set()
+    try:
+        for _, fields in readable(store.images(PLUGIN_SET_KIND)):
+            stored = PluginSet.of(fields)
+            started = _started_set(stored, config, loader, code)
+            for plugin in started.plugins:
+                if plugin.chosen.digest != stored.digest_of(plugin.name):
+                    used.add(plugin.chosen.folder)
+    except PluginLoadError as error:
+        return Findings(refusal=str(error))
+    return Findings(loaded_folders=sorted(used))
+
+
+def _started_set(
+    stored: PluginSet, config: ClusterConfig, loader: PluginLoader, code: dict[str, bytes]
+) -> PluginSet:
+    try:
+        loader.load(stored, code)
+        return stored
+    except PluginLoadError as error:
+        is_native = any(copy.manifest.language == NATIVE for copy, _ in loader.staged(stored, code))
+        if not (is_native or may_need_edits(stored, error)):
+            raise
+        folders = repair_folders(stored, (each.path for each in config.plugins), error)
+    repaired = with_folders(stored, folders, loader, code, Declarations.unpack(stored.declarations))
+    loader.load(repaired, code)
+    return repaired
+
+
+def _read_objects(snapshot: Snapshot) -> Store:
+    load = BulkLoad()
+    for _ in snapshot.read_into(load):
+        pass
+    return load.finish()

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
 from itertools import takewhile
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from connserver import telemetry
-from connserver.errors import PluginLoadError
+from connserver.cluster.feature_levels import KNOWN
+from connserver.config.plugin_manifest import read_manifest
+from connserver.errors import MissingLibrary, PluginLoadError
 from connserver.limits import PLUGIN_COUNT_S
 from connserver.plugin.package import pack
 from partition.declared.plugin_table import PluginTable
+from partition.loading.changed_rules import refuse_reread_values
 from partition.objects.store import Store
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.findings import with_names
@@ -28,7 +31,8 @@ from partition.versions.impact.census import Census
 from partition.versions.impact.outline import outline_of
 from partition.versions.impact.retentions import refuse_lowered_retentions
 from partition.versions.loading import PluginLoader
-from partition.versions.plugin_set import PluginSet, Version
+from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
+from partition.versions.staging import with_source_path
 
 log = telemetry.get_logger(__name__)
 
@@ -39,12 +43,16 @@ def with_folders(
     loader: PluginLoader,
     code: dict[str, bytes],
     old: Declarations,
+    *,
+    is_reload: bool = False,
 ) -> PluginSet:
     """Return the set with the versions in these folders, which are added to `code`. Raises PluginLoadError.
 
-    As in a reload, the replaced versions become migration sources, but only if they can be imported.
+    As in a reload, the replaced versions become migration sources, but only if they can be imported. Unless
+    a running game of this release reloads them, the folders are held to the rules of what they replace.
     """
     changed = []
+    earlier: list[AttachedPlugin] = []
     for plugin in plugin_set.plugins:
         if plugin.name not in folders:
             continue
@@ -57,15 +65,61 @@ def with_folders(
             continue  # the chosen version stays
         if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
             version = Version(copy.manifest.version, package.digest, copy.source)
+            level = plugin_set.level_of(plugin.chosen.digest)
+            if level < KNOWN and not is_reload and package.digest not in plugin_set.digests:
+                plugin_set = replace(plugin_set, levels={**plugin_set.levels, package.digest: level})
+                earlier.append(plugin)
             plugin_set = plugin_set.reloaded(plugin.name, version)
             code[package.digest] = package.data
             changed.append(plugin.name)
     plugin_set = loader.without_unloadable_sources(plugin_set, code, changed)
     table = loader.load(plugin_set, code).table
+    for plugin in earlier:
+        _refuse_reread_values(plugin, folders[plugin.name], table, loader, code)
     if lacks_migrations(old, table):  # the operator has put older code into a folder
         for name in changed:
             plugin_set = plugin_set.with_source(name)
     return loader.without_unloadable_sources(plugin_set, code, changed)
+
+
+def _refuse_reread_values(
+    replaced: AttachedPlugin,
+    folder: Path,
+    table: PluginTable,
+    loader: PluginLoader,
+    code: Mapping[str, bytes],
+) -> None:
+    former = loader.try_import(replaced, replaced.chosen, code)
+    if former is None:
+        return
+    repaired = next(each for each in table.registries if each.name == replaced.name)
+    try:
+        refuse_reread_values(former, repaired, table)
+    except PluginLoadError as error:
+        raise PluginLoadError(with_source_path(str(error), Path(repaired.folder), str(folder))) from None
+
+
+def repair_folders(
+    plugin_set: PluginSet, configured: Iterable[Path], error: PluginLoadError
+) -> dict[str, Path]:
+    """Return the folders that replace a set which has failed with this error, by plugin.
+
+    A backup can come from another machine. If its plugins need edits, those in cluster.toml stand in for the
+    folders that do not exist here.
+    """
+    folders = {plugin.name: Path(plugin.chosen.folder) for plugin in plugin_set.plugins}
+    if may_need_edits(plugin_set, error):
+        for folder in configured:
+            with suppress(PluginLoadError):
+                name = read_manifest(folder, built=False).name
+                if name in folders and not folders[name].exists():
+                    folders[name] = folder.resolve()
+    return folders
+
+
+def may_need_edits(plugin_set: PluginSet, error: PluginLoadError) -> bool:
+    """Whether this release may be the reason why a set has failed to load."""
+    return bool(plugin_set.levels) and not isinstance(error, MissingLibrary)
 
 
 def check_offline(

@@ -14,7 +14,7 @@ def admits_guests(village: Any, ctx: Context) -> bool:
 
 def village_game(rule: Callable[[Any, Context], Any] = admits_guests, *, schema: int = 1) -> Plugin:
     """Schema 2 counts wood in tenths, and calls a village a town."""
-    plugin = Plugin("game", str(schema), edition=2027)
+    plugin = Plugin("game", str(schema))
 
     @plugin.kind("player", user=True)
     class Player(Object):

@@ -102,7 +102,14 @@ def follow_running_upgrade(admin: Admin, progress: Progress) -> None:
         follow_task(folder, progress, admin.clock)
 
 
-def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ignore) -> UpgradePlan:
+def plan_upgrade(
+    admin: Admin,
+    *,
+    finish: bool,
+    allow_harm: bool = False,
+    show: Callable[[str], None] = ignore,
+    warn: Callable[[str], None] = ignore,
+) -> UpgradePlan:
     """Check that this host can be upgraded, or raise ClusterError. With `finish`, nothing is restarted.
 
     `warn` later receives the messages from reinstalling a systemd service.
@@ -129,6 +136,11 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
         for node in nodes:
             if config.digest != running[node].digest:  # the other nodes would refuse this one
                 refuse_full_stop(differences(running[node], config))
+        _require_access(supervisor)
+        if versions != [release()]:
+            show("checking the running plugins against the game data")
+            _check_plugins(admin, config, supervisor, allow_harm=allow_harm)
+            show("")
         restart = choose_restart(config, supervisor, warn)
     return UpgradePlan(
         config=config,
@@ -138,6 +150,35 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
         versions=versions,
         is_outdated=is_outdated,
         restart=restart,
+    )
+
+
+def _require_access(supervisor: psutil.Process) -> None:
+    if reason := system.why_unsupported("upgrade"):
+        raise ClusterError(reason)
+    if not system.is_root() and system.user_id() != system.user_of(supervisor):
+        raise ClusterError(
+            f"run this as {supervisor.username()}, who started the cluster, or for a system service as root"
+        )
+
+
+def _check_plugins(
+    admin: Admin, config: ClusterConfig, supervisor: psutil.Process, *, allow_harm: bool
+) -> None:
+    from connserver.admin.host.upgrade_check import check_running_plugins  # it imports the workers' modules
+
+    is_own_account = system.user_id() == system.user_of(supervisor)
+    shell = os.environ
+    # The other account must not learn root's variables.
+    variables = shell if is_own_account else {name: shell[name] for name in PROGRAM_VARIABLES & shell.keys()}
+    directory = Path(supervisor.cwd())
+    check_running_plugins(
+        admin,
+        config,
+        account_name="" if is_own_account else supervisor.username(),
+        environment=upgraded_environment(supervisor.environ(), variables, directory),
+        directory=directory if directory.is_dir() else Path("/"),
+        allow_harm=allow_harm,
     )
 
 
@@ -171,7 +212,8 @@ def upgrade_host(
 def upgrade_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     """Restart this host with this version, in the process of a detached task."""
     task.step(UPGRADE_WAITS, WAITING)
-    restart_host(admin, plan_upgrade(admin, finish=False, warn=task.say), task)
+    # The command has tested the data. The plugins are loaded again, in case of a reload since.
+    restart_host(admin, plan_upgrade(admin, finish=False, allow_harm=True, warn=task.say), task)
 
 
 def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
@@ -235,8 +277,6 @@ def choose_restart(
 
     Raises ClusterError if only the operator or another account can restart it.
     """
-    if reason := system.why_unsupported("upgrade"):
-        raise ClusterError(reason)
     for unit, account in ((system_unit(config), supervisor.username()), (user_unit(config), None)):
         if "NOTIFY_SOCKET" in supervisor.environ() and unit.exists():
             if account and not system.is_root():

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from connserver import system
 from connserver.admin.backup.attachments import open_attachments
-from connserver.admin.backup.extract import write_files
 from connserver.admin.backup.images import newest_images
 from connserver.admin.backup.origin import read_origin
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.cluster.plugin_changes import describe_version
 from connserver.config import ClusterConfig, Locations
-from connserver.config.plugin_manifest import read_manifest
+from connserver.config.serialization import to_text
 from connserver.errors import ClusterError
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
@@ -47,12 +42,19 @@ class Contents(NamedTuple):
     ledger: list[Image]
     code: tuple[str, ...] = ()
     """Describes each version of a plugin that any group runs."""
+    has_earlier_code: bool = False
 
 
 def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     """Read a staged backup, and store its code for `require_loadable_code`. StorageError if it is damaged."""
     from partition.interface.ledger import MERGED_KINDS
-    from partition.interface.objects import PLUGIN_KINDS, DamagedObject, plugin_code, read_fields
+    from partition.interface.objects import (
+        PLUGIN_KINDS,
+        DamagedObject,
+        has_earlier_code,
+        plugin_code,
+        read_fields,
+    )
 
     objects = size = 0
     code = []
@@ -76,7 +78,8 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     rows.sort(key=lambda row: int(row["group_id"] or 0))
     firsts = tuple(int(row["first_partition"] or 0) for row in rows)
     plugins = {name: version for name, version, _ in running}
-    return Contents(objects, size, plugins, firsts, ledger, tuple(_describe_running(running, len(firsts))))
+    described = tuple(_describe_running(running, len(firsts)))
+    return Contents(objects, size, plugins, firsts, ledger, described, has_earlier_code(code))
 
 
 def _describe_running(running: Counter[tuple[str, str, str]], groups: int) -> Iterator[str]:
@@ -104,39 +107,19 @@ def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:
         yield "the backup's time, settings and web files are damaged or cut off; its game data is intact"
 
 
-def require_loadable_code(config: ClusterConfig, staged: Path) -> None:
-    """Import a backup's Python plugins in a child process, and raise ClusterError if that fails.
+def require_loadable_code(config: ClusterConfig, staged: Path, say: Callable[[str], None]) -> None:
+    """Load a backup's plugins in a child process, and raise ClusterError if the game could not start."""
+    from connserver.admin.plugins.rehearsal import Start, run_rehearsal
 
-    Workers would fall back on the plugins' directories, which may have the bug that the restore is to remove.
-    """
-    from connserver.admin.deploy.server.rehearsal import PROBE
-    from partition.interface.objects import imported_code
-
-    with acting_as(Locations(config).owner), TemporaryDirectory() as temporary:
+    with acting_as(Locations(config).owner):
         images = msgspec.json.decode(staged.with_suffix(CODE_SUFFIX).read_bytes(), type=list[Image])
-        folders = []
-        for number, files in enumerate(imported_code(images)):
-            folder = Path(temporary, str(number))
-            write_files(files.items(), folder)
-            if read_manifest(folder, built=False).language == "python":
-                folders.append(folder)
-        try:
-            probe = subprocess.run(
-                [sys.executable, "-P", "-B", "-Xutf8", PROBE, "plugins", *folders],
-                input=b"",
-                capture_output=True,
-                cwd=temporary,
-                timeout=IMPORT_TIMEOUT_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired:
-            raise ClusterError(
-                f"the backup's plugins were not imported within {IMPORT_TIMEOUT_S} s; choose another moment"
-            ) from None
-    if probe.returncode:
-        reason = probe.stderr.decode(errors="replace").strip().rpartition("PluginLoadError: ")[2]
-        reason = reason or system.describe_exit(probe.returncode)
+        findings = run_rehearsal(Start(config=to_text(config), images=images), timeout_s=IMPORT_TIMEOUT_S)
+    if findings.refusal:
         raise ClusterError(
-            f"the backup's plugins cannot be imported here: {reason}. Nothing was changed. If they need a "
-            "library that the game has dropped, declare it again, and deploy or run `cs-cluster install`"
+            f"the backup's plugins cannot be loaded here, so nothing was changed: {findings.refusal}\n"
+            "If they need edits, make those in the plugin's directory; `cs-cluster backup extract` writes "
+            "the backup's code. If they need a library that the game has dropped, declare it again, and "
+            "deploy or run `cs-cluster install`"
         )
+    for folder in findings.loaded_folders:
+        say(f"The backup's code cannot run here as it is, so the game starts with {folder}")

@@ -142,6 +142,11 @@ def plan_restore(
     initial = config.cluster.partition_groups
     firsts = choose_groups(initial, present.firsts, contents.firsts if backup.groups == initial else ())
     warnings = [*warnings_about(backup, config), *_warnings(config, present, len(firsts))]
+    if contents.has_earlier_code:
+        warnings.append(
+            "an earlier release has stored the backup's plugins; if this one refuses them, the game starts "
+            "with the code in their directories instead"
+        )
     order = Order(
         cluster_id=cluster_id,
         former_id=former_id,

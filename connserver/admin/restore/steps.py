@@ -102,7 +102,7 @@ def check_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     order = msgspec.json.decode(arguments[0], type=Order)
     _begin(task, CHECK)
     require_current(admin.config, order)
-    require_loadable_code(admin.config, staged_backup(admin.config, order.cluster_id))
+    require_loadable_code(admin.config, staged_backup(admin.config, order.cluster_id), task.say)
     if is_running(admin.config):
         protect_last_copies(admin, [order.nodes], task.say)
 

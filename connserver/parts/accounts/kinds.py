@@ -78,6 +78,8 @@ class AccountName(Object):
 class Decoy(Object):
     """Counts guesses for names that nobody has registered, so that they are answered like real ones."""
 
+    IS_BOOKKEEPING = True
+
     network_failures: dict[str, Failures] = sensitive({})
 
 

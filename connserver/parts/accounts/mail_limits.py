@@ -56,6 +56,8 @@ class MailLimits(Part):
     class Bucket(Object):
         """A bucket, whose name begins with that of its rate."""
 
+        IS_BOOKKEEPING = True
+
         full_at: float = 0.0
 
     def __init__(self, plugin: Plugin, name: str, per_hour: int) -> None:

@@ -35,9 +35,7 @@ source_locators: list[Callable[[PluginPackage], Path]] = []
 class PluginPackage:
     """The plugin `plugin_name` in `folder`. `modules` holds what it has imported so far, by full name."""
 
-    def __init__(
-        self, plugin_name: str, folder: Path, code: dict[str, CodeType], *, runs_init: bool = True
-    ) -> None:
+    def __init__(self, plugin_name: str, folder: Path, code: dict[str, CodeType]) -> None:
         self.plugin_name = plugin_name
         self.folder = folder
         self.code = code
@@ -46,7 +44,6 @@ class PluginPackage:
         self.modules: dict[str, ModuleType] = {}
         self.aliases: dict[str, str] = {}
         """The full names of the modules that it has imported by another name, such as `rules`."""
-        self.runs_init = runs_init
         self._locks: dict[str, threading.RLock] = {}
         """A lock for each module whose import was attempted. `discard` relies on it for their names."""
         self._prefixes: dict[str, tuple[str, str] | None] = {}
@@ -94,7 +91,7 @@ class PluginPackage:
                 spec = PathFinder.find_spec(name, path)
                 if spec is not None and spec.loader is None:
                     return self._without_init(name, Path(next(iter(spec.submodule_search_locations or ()))))
-        elif self.runs_init and (self.folder / "__init__.py").is_file():
+        elif (self.folder / "__init__.py").is_file():
             spec = spec_from_file_location(name, self.folder / "__init__.py")
         else:
             return self._without_init(name, self.folder)

@@ -54,6 +54,8 @@ GAME_CODE: Final = "a function of the game"
 
 MAX_STORED_BYTES: Final = OBJECT_BYTES // 2
 
+Role: typing.TypeAlias = typing.Literal["game", "part", "bookkeeping"]
+
 
 class Declared(Struct, frozen=True, omit_defaults=True):
     """A kind's fields, a handler's arguments, or what clients receive, as the slots of a record.
@@ -62,6 +64,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `identities`, `readable_schemas` and the packed `defaults`: see `Kind`. They are empty if unknown.
     * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
     * `factories`: by "CLASS.MEMBER", the `repr` of the plain collection that a `default_factory` makes.
+    * `role`: whether a kind is the game's own, a built-in part's, or a part's with nothing worth keeping.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
@@ -86,6 +89,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     retired_defaults: dict[str, str] = {}
     supplied: tuple[str, ...] = ()
     factories: dict[str, str] = {}
+    role: Role = "game"
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -214,6 +218,12 @@ def _conversions(migrations: Iterable[TypeMigration]) -> tuple[tuple[str, int], 
     return tuple(sorted(conversions))
 
 
+def _role_of(kind: Kind) -> Role:
+    if not kind.cls.__module__.startswith("connserver.parts."):
+        return "game"
+    return "bookkeeping" if getattr(kind.cls, "IS_BOOKKEEPING", False) else "part"
+
+
 class _Describer:
     """Makes the shapes for one `use` of a plugin's types, which decides the migrations and limits."""
 
@@ -247,6 +257,7 @@ class _Describer:
             readable_schemas=tuple(kind.readable_schemas()),
             defaults=msgpack.packb(kind.defaults()),
             factories=self._factories,
+            role=_role_of(kind),
         )
 
     def visible_fields(self, kind: Kind) -> Declared:

@@ -1,7 +1,6 @@
 """Stops a new route with idempotency keys until it says whether it shares those of an existing one.
 
-Only the game knows: `/v2/pay` must share the keys of `/pay`, while `/refund` must not. This is harm and not a
-refusal, so that code written for an earlier release can still be loaded unchanged.
+Only the game knows: `/v2/pay` must share the keys of `/pay`, while `/refund` must not.
 """
 
 from __future__ import annotations

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
-from connserver import system
 from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.convergence import is_served, plugin_changes, read_plugins
 from connserver.admin.deploy.server.game_directory import GameDirectory
-from connserver.admin.deploy.server.rehearsal import Rehearsal, passes_probe, risks_of
 from connserver.admin.host import service
 from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.database import existing_database, is_archive_elsewhere, is_running
@@ -29,6 +25,7 @@ from connserver.admin.host.settings import on_this_host, refuse_full_stop
 from connserver.admin.plugins.change import Change
 from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
 from connserver.admin.plugins.folders import pack_folder
+from connserver.admin.plugins.rehearsal import Rehearsal, passes_probe, risks_of, run_rehearsal
 from connserver.admin.plugins.rollout import roll_out
 from connserver.admin.polling import until
 from connserver.admin.restore.journal import refuse_during_restore
@@ -89,7 +86,7 @@ def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
             facts = replace(facts, raises_level=True, reaches_archive=not is_archive_elsewhere(config))
         print("Checking the plugins against the game data")
         try:
-            findings = run_rehearsal(game, config, unit.account)
+            findings = rehearse_game(game, config, unit.account)
         except ConnServerError as error:
             if facts.raises_level and facts.reaches_archive:
                 raise  # if the plugins failed after the start, the previous release could not return
@@ -129,6 +126,8 @@ def _with_findings(
             new_runs_in_old=not facts.needs_finish and _runs_plugins(old, config),
             old_reads_settings=passes_probe(old, "settings", [config.file]),
         )
+    if not findings.new_loads and feature_level(config) < KNOWN:
+        raise ClusterError(findings.refusal.replace(f"{game.staged}/", "").replace(f"{game.path}/", ""))
     is_live = facts.is_running and facts.new_runs_in_old
     has_objection = findings.lacks_migration_source or bool(findings.refusal)
     if is_live and has_objection and not findings.stored_loads:
@@ -181,32 +180,19 @@ def _require_consent(game: GameDirectory, risks: Risks) -> None:
         raise ClusterError("\n".join([*risks.describe_losses(), f"To accept that, deploy with {options}"]))
 
 
-def run_rehearsal(
+def rehearse_game(
     game: GameDirectory, config: ClusterConfig, account_name: str, python: Path | None = None
 ) -> Findings:
     """See `Rehearsal`. Raises ClusterError or StorageError if it gives no result."""
-    if (account := system.find_account(account_name)) is None:
-        raise ClusterError(f"the service's account {account_name} does not exist; create it")
     with existing_database(config) as dsn:
         if is_served(config):
             with Admin(config, Locations(config)) as admin:
                 wait_until_archived(admin, dsn)
         request = Rehearsal(
-            config=to_text(config), dsn=dsn, game=str(game.path.resolve()), python=str(python or "")
+            config=to_text(config),
+            dsn=dsn,
+            game=str(game.path.resolve()),
+            python=str(python or ""),
+            is_upgrade=feature_level(config) < KNOWN,
         )
-        process = subprocess.run(
-            [sys.executable, "-P", "-Xutf8", "-m", Rehearsal.__module__],
-            input=msgspec.json.encode(request),
-            user=account.uid,
-            group=account.gid,
-            extra_groups=system.group_ids(account),
-            cwd="/",
-            env={"PATH": os.defpath},
-            capture_output=True,
-            check=False,
-        )
-    with suppress(msgspec.DecodeError):
-        return msgspec.json.decode(process.stdout, type=Findings)
-    reason = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-    reason = reason or system.describe_exit(process.returncode)
-    raise ClusterError(f"the plugins could not be checked against the game data: {reason}")
+        return run_rehearsal(request, account_name=account_name, environment={"PATH": os.defpath})

@@ -5,7 +5,7 @@ from typing import Any
 from connserver import Context, Member, Object, Plugin, Ref, Reply, RoomObject, method, shared
 from connserver.world import Avatar, TileMap, World, nearby, own
 
-plugin = Plugin("cuts", "1", edition=2027)
+plugin = Plugin("cuts", "1")
 world = World(plugin, "land", TileMap.empty(8, 8), instance_kept_s=5)
 
 FRIEND = "-friend"

@@ -14,7 +14,7 @@ from connserver import Context, Object, Plugin, shared
 
 from .release import EDITS, VERSION
 
-plugin = Plugin("swarm", VERSION, edition=2027)
+plugin = Plugin("swarm", VERSION)
 
 SCHEMA = 1 + len({"mills", "cents", "fame", "shards"}.intersection(EDITS))
 WORTH = 5

@@ -39,7 +39,7 @@ class Server:
             monkeypatch.setattr(module, "load_cluster", lambda _: self.config)
             monkeypatch.setattr(module, "is_service_running", lambda _: self.is_running)
             monkeypatch.setattr(module, "is_served", lambda _: self.is_running)
-        monkeypatch.setattr(facts, "run_rehearsal", Mock())
+        monkeypatch.setattr(facts, "rehearse_game", Mock())
         monkeypatch.setattr(facts, "_with_findings", lambda found, *_: found)
         for name in ("converge_plugins", "converge_web_files", "plugin_changes", "job_alerts"):
             monkeypatch.setattr(steps, name, Mock(return_value={}))
@@ -140,7 +140,7 @@ def test_the_machine_with_the_archive_takes_the_backup():
 
 
 def test_the_rehearsal_needs_a_result_where_the_archive_is(server, monkeypatch):
-    monkeypatch.setattr(facts, "run_rehearsal", failing())
+    monkeypatch.setattr(facts, "rehearse_game", failing())
     with pytest.raises(ClusterError, match="broken"):
         server.prepare()
     monkeypatch.setattr(facts, "is_archive_elsewhere", lambda _: True)
@@ -149,7 +149,7 @@ def test_the_rehearsal_needs_a_result_where_the_archive_is(server, monkeypatch):
 
 def test_a_repair_at_a_supported_level_needs_neither_rehearsal_nor_backup(server, monkeypatch):
     server.store_level(OLDEST)
-    monkeypatch.setattr(facts, "run_rehearsal", failing())
+    monkeypatch.setattr(facts, "rehearse_game", failing())
     monkeypatch.setattr(steps.Commands, "output", failing())
     server.deploy()
     assert server.starts == [NEW]

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import msgpack
 import pytest
 
-from connserver.admin.deploy.server.rehearsal import risks_of
+from connserver.admin.plugins.rehearsal import risks_of
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster

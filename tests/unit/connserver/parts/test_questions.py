@@ -10,7 +10,7 @@ from connserver.testing import TestWorld
 
 
 def game(*, in_rooms=True, unique=True):
-    plugin = Plugin("game", "1", edition=2027)
+    plugin = Plugin("game", "1")
     friends = Presence(plugin, "friends", in_rooms=in_rooms)
     blocks = Blocks(plugin, "blocks", in_rooms=in_rooms)
     moderation = Moderation(plugin, "mod")

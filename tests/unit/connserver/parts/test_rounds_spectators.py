@@ -26,7 +26,7 @@ class Lobby(Rounds, Watchable):
 
 @pytest.mark.parametrize("bases", [(Rounds, Strict), (Strict, Rounds), (Lobby, Strict)])
 def test_an_inherited_hook_refuses_a_kicked_member_and_judges_the_others(bases):
-    plugin = Plugin("game", "1", edition=2027)
+    plugin = Plugin("game", "1")
 
     @plugin.room("race", members=(1, 4), wait_s=None)
     class Race(*bases):

@@ -13,7 +13,7 @@ from contextlib import suppress
 from connserver import *
 from connserver.parts import Chat
 from connserver.world import Avatar, TileMap, World
-plugin = Plugin("game", "1", edition=2027)
+plugin = Plugin("game", "1")
 """
 OPEN = "if ctx.user_name == 'ann':\n    return True\n"
 ROOM = '@plugin.room("club")\nclass Club(RoomObject):\n    def {}:\n'

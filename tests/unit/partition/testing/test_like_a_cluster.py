@@ -6,7 +6,7 @@ from connserver import Context, Member, Object, Plugin, RoomObject, shared
 from connserver.parts import Accounts
 from connserver.testing import TestWorld
 
-plugin = Plugin("game", "1", edition=2027)
+plugin = Plugin("game", "1")
 Accounts(plugin, "account")
 DAY_S = 86_400
 

@@ -9,7 +9,7 @@ from tests.support.docs import python_blocks
 HEAD = """
 from connserver import *
 from connserver.parts import Accounts
-plugin = Plugin("game", "1.0", edition=2027)
+plugin = Plugin("game", "1.0")
 
 @plugin.kind("player", user=True)
 class Player(Object):

@@ -161,7 +161,7 @@ def test_deploy_is_refused_until_the_game_is_stopped(
         facts.find_facts(MagicMock(), MagicMock())
 
     monkeypatch.setattr(facts, "is_service_running", lambda game: False)
-    monkeypatch.setattr(facts, "run_rehearsal", MagicMock())
+    monkeypatch.setattr(facts, "rehearse_game", MagicMock())
     monkeypatch.setattr(facts, "_with_findings", MagicMock())
     facts.find_facts(MagicMock(), MagicMock())
     assert "restore a backup" in capsys.readouterr().out
