@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,8 @@ pytestmark = pytest.mark.integration
 
 PATIENT = "handler_timeout_ms = 10000"
 """Of the plugin, so that no call ends because the machine is busy."""
+TIMEOUTS_MS = count(10_001)
+"""A reload of the same code must change an option."""
 
 
 class Upgrade(Fault):
@@ -101,6 +104,50 @@ class UpgradeFromRelease(Upgrade):
         assert "PYTHONPATH" not in node.process.environ()
 
 
+class UpgradeAndRollBack(Upgrade):
+    """Switches all nodes to the current code, back to the last release, and to the current code again."""
+
+    def strike(self, world: World) -> None:
+        first, second, third = nodes = list(world.nodes.values())
+        released = first.python, first.environment
+        current = sys.executable, self.new
+        former = RELEASES[-1]
+        ours = release().partition("+")[0]
+
+        def switch(node: Node, python: str, environment: dict[str, str]) -> None:
+            node.python = python
+            upgrade(node, environment)
+
+        switch(first, *current)
+        shows(world, ours, former, former)
+        for node in (first, second):  # each release's commands talk to each release's gossip process
+            operate(node, *released)
+            operate(node, *current)
+        for node in (second, third):
+            switch(node, *current)
+        shows(world, ours, ours, ours)
+        operate(first, *released)
+        for node in nodes:
+            switch(node, *released)
+        shows(world, former, former, former)
+        for node in nodes:
+            switch(node, *current)
+        assert "new features are enabled" in run(third, "upgrade", "--finish")
+
+
+def operate(node: Node, python: str, environment: dict[str, str]) -> None:
+    """Run commands of one release on a node, whichever release the node runs."""
+    installed = node.python, node.environment
+    node.python, node.environment = python, environment
+    try:
+        run(node, "plugin", "reload", "witness", "--yes", "--handler-timeout-ms", str(next(TIMEOUTS_MS)))
+        run(node, "status")
+        run(node, "ledger", "list")
+        run(node, "object", "list", "--search", "a", "--limit", "3")
+    finally:
+        node.python, node.environment = installed
+
+
 @contextmanager
 def running(python: str = sys.executable, **options: Any) -> Iterator[World]:
     """Start three machines whose clusters run in the background."""
@@ -147,6 +194,13 @@ def test_an_upgrade_from_the_last_release_under_load_loses_nothing(tmp_path: Pat
     plugin = Release.shared(RELEASES[-1]).folder / "tests/failures/plugin"
     with running_last_release(tmp_path, plugin) as world:
         loses_nothing(world, UpgradeFromRelease({}))
+
+
+@pytest.mark.timeout(900)
+def test_the_last_release_upgrades_under_load_rolls_back_and_upgrades_again(tmp_path: Path) -> None:
+    plugin = Release.shared(RELEASES[-1]).folder / "tests/failures/plugin"
+    with running_last_release(tmp_path, plugin) as world:
+        loses_nothing(world, UpgradeAndRollBack({}))
 
 
 @pytest.mark.timeout(600)
