@@ -107,7 +107,7 @@ def close_room(admin: Admin, room: Name) -> ClosedRoom:
 def stored_room_name(admin: Admin, room: str) -> str:
     """Return the name under which a room is stored.
 
-    Room names are normalized to NFC, but a room that an earlier release created has its name as it was typed.
+    Room names are normalized to NFC, but a stored room can have its name as it was typed.
     """
     normalized = composed(room)
     if normalized == room:

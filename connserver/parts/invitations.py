@@ -229,7 +229,7 @@ class Invitations(Part):
             raise _no_room(invitation)
         return {"room": room} if result.ok else result
 
-    # --- rooms from before feature level 10, of which only the code knows that they are private ---
+    # --- stored rooms of which only the code knows that they are private ---
 
     @part.internal("protect-older-room")
     def _protect_older_room(self, ctx: Context, me: _Code) -> None:

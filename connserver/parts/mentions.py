@@ -216,7 +216,7 @@ class Mentions(Part):
 
     @part.internal("ignore-result")
     def _ignore(self, ctx: Context, me: Object, result: Result) -> None:
-        """The `then` of calls that an earlier release has stored."""
+        """Only stored calls name this as their `then`."""
 
     # --- erasure ---
 

@@ -163,7 +163,7 @@ class Rounds(RoomObject):
         self._begin_if_ready(ctx)
 
     def _forget_lost(self, ctx: Context, user: str = "") -> None:
-        """Stop waiting for a disconnected member. Timers of earlier releases omit `user`, meaning all."""
+        """Stop waiting for a disconnected member. A stored timer can lack `user`, meaning all."""
         members = ctx.room().members()
         self._drop([member.key for member in members if not member.online and user in ("", member.user)])
         self._begin_if_ready(ctx)

@@ -3,7 +3,7 @@
 pg_restore only converts the file to text. The rows of known tables are taken from that text and its SQL is
 ignored, so an untrusted file cannot execute anything in the database.
 
-Earlier releases dumped the whole database, so a file can also contain other applications' tables with the
+A file can be a dump of the whole database, and then also contain other applications' tables with the
 same names. Only the PostgreSQL schema (here: `namespace`) that has ConnServer's version table is read.
 
 In the backup of a moment between two full backups, an increment follows the dump. It is applied while the

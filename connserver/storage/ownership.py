@@ -50,7 +50,7 @@ OTHER_ARCHIVERS: Final = (
     "WHERE datname = current_database() AND application_name LIKE 'connserver %%archive of group %%' "
     "AND NOT starts_with(application_name, %s) ORDER BY 1"
 )
-"""Also finds archivers of releases without cluster ids, and archivers that are waiting for the lock."""
+"""Also finds archivers that are waiting for the lock."""
 END_STALLED: Final = (
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
     "WHERE datname = current_database() AND usename = current_user AND starts_with(application_name, %s) "

@@ -167,7 +167,7 @@ class Dispatcher(BaseDispatcher):
         """Create the user object if it does not exist. Fails with `conflict` if its ID belongs to another
         name.
 
-        Earlier releases allowed invisible characters in names. Existing users keep them, but new ones are
+        Stored names can have invisible characters. Existing users keep them, but new ones are
         refused.
         """
         existing = self.user_name(oid)

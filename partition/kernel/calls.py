@@ -82,7 +82,7 @@ INTERRUPTED: Final = Refusal(
 class Parked(msgspec.Struct):
     """The result on which a continuation failed, and the reason. It is named after its stored field.
 
-    Without a `failure`, an earlier release has parked it. Only an operator retries such a continuation,
+    A parked one can lack its `failure`. Only an operator retries such a continuation,
     because one may have made up for it by hand.
     """
 
@@ -175,7 +175,7 @@ class Calls:
         )
         failure = failed.failure
         if failure is None:
-            # An earlier release has parked it. The count of 0 leaves its retry to an operator.
+            # It was parked without its failure. The count of 0 leaves its retry to an operator.
             failure = Failure(
                 method=record.then,
                 target=record.origin,

@@ -1,7 +1,7 @@
 """The part of a backup that is not in the database: its origin, the settings, libraries' names and web files.
 
-They are a ZIP archive that follows the dump. `pg_restore` and earlier releases read a dump from its start and
-ignore what follows, and ZIP tools read an archive from its end, so both work on the same file.
+They are a ZIP archive that follows the dump. `pg_restore` reads a dump from its start and ignores what
+follows, and ZIP tools read an archive from its end, so both work on the same file.
 """
 
 from __future__ import annotations

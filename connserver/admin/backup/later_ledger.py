@@ -51,7 +51,7 @@ def attached_ledger(file: Path) -> list[Image]:
     """Return what `attach_ledger` has added to a backup, if anything."""
     try:
         archive = ZipFile(file)
-    except BadZipFile:  # the backups of early releases have no attachments
+    except BadZipFile:  # a backup can lack attachments
         return []
     with archive:
         if ATTACHMENT not in archive.namelist():

@@ -65,7 +65,7 @@ WHERE round <= %(round)s AND (oid = %(user)s OR (user_oid = %(user)s AND user_oi
     )
 ORDER BY action DESC LIMIT %(limit)s
 """
-"""The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers.
+"""The id of a payment is a UUID of version 8. Stored payments with another id are known by their handlers.
 
 The runs of paid timers are left out, because they would crowd out the payments themselves.
 """

@@ -38,7 +38,7 @@ class PenaltyRow(AdminRecord):
 
 
 class IdentityRow(AdminRecord):
-    """A linked user of an identity provider. `linked_at` is None if an earlier release linked it."""
+    """A linked user of an identity provider. `linked_at` is None if the stored link lacks it."""
 
     provider: str
     subject: str

@@ -16,7 +16,7 @@ Invariants:
 * No log, backup or other partition gets a password, a key or an IP address. A password waits in memory while
   its salt is fetched, and is hashed in the process that received it. No parked call contains a hash.
 * A call that arrives late cannot undo a sign-out or a deletion: the record must still have the credential.
-* A call that an earlier release has stored lacks the arguments added since, which therefore have defaults.
+* A stored call can lack the arguments that were added since, which therefore have defaults.
 """
 
 from connserver.parts.accounts.accounts import Accounts

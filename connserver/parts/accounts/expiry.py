@@ -79,7 +79,7 @@ class GuestExpiry(Part):
         timer.cancel()  # it may repeat
         if ctx.online(me) or self._is_permanent(ctx, me):
             return
-        active_at = active_at or ctx.now - kept_s  # an earlier release did not store it
+        active_at = active_at or ctx.now - kept_s  # a stored call can lack it
         record = self._records.find(ctx, me.named)
         if record is not None:
             active_at = max(active_at, record.http_active_until)

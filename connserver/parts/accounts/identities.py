@@ -162,7 +162,7 @@ class Identities(Part):
             self._records.note_token_use(record, identity, device)
             return {"user": record.player}
         if not is_claimed:  # a sign-out or deletion has released it meanwhile
-            if identity not in record.linking:  # that release may have overtaken the claim
+            if identity not in record.linking:  # such a call may have overtaken the claim
                 self._records.request_release(ctx, self._records.identity(ctx, identity), record.player)
             self._records.drop_if_empty(ctx, record)
             return Result.of(None, credential_revoked())

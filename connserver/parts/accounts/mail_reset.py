@@ -68,7 +68,7 @@ class MailReset(Part):
 
     @part.background("defer-reset", durable=True)
     def _do_nothing(self) -> None:
-        """The job that an earlier release has stored for a request. Its `then` is `_look_up`."""
+        """Only stored jobs name this. Its `then` is `_look_up`."""
 
     @part.internal("look-up-email")
     def _look_up(self, ctx: Context, me: Object, result: Result, key: str) -> None:
@@ -76,7 +76,7 @@ class MailReset(Part):
 
     @part.internal("email-looked-up")
     def _forward(self, ctx: Context, me: Object, result: Result, key: str) -> None:
-        """The `then` of a lookup that an earlier release has stored."""
+        """Only stored lookups name this as their `then`."""
         if result.ok:
             ctx.call(ctx.objects.user(result["player"]), self._send_code, missing_ok=True, key=key)
 

@@ -411,7 +411,7 @@ class Fulfillment(part.Part):
     def _on_status(
         self, ctx: Context, me: PurchaseRecord, units: int, reason: str, status: Status | None = None
     ) -> None:
-        """Follow a refund, a reversal or a move. A stored call of an earlier release has no `status`."""
+        """Follow a refund, a reversal or a move. A stored call can lack `status`."""
         was_paid = me.state == "paid"
         self._adopt_status(ctx, me, status or Status(units, reason))
         is_refund_reversed = me.state == "paid" and not was_paid

@@ -326,7 +326,7 @@ class Owners(part.Part):
         """Keep an erased player's chargeback for the next player with the buyer's identity."""
         if not refund["buyer"]:  # only an `OrderingStore` names the buyer
             return
-        if not owner.quantity:  # an earlier release did not store what was bought
+        if not owner.quantity:  # a stored owner can lack what was bought
             return
         units = min(owner.refunded, owner.quantity)
         sale = Transaction(id=refund["id"], product=owner.product_id, quantity=units, at=ctx.now)

@@ -122,7 +122,7 @@ class Recovery(part.Part):
             if record.buyer not in ("", buyer):
                 continue
             if record.state == "delivered":
-                record.buyer = buyer  # an earlier release did not store it
+                record.buyer = buyer  # a stored record can lack it
                 self.give_up(ctx, record)
             self._fulfillment.cancel_uncharged(ctx, record, "its identity was unlinked")
 

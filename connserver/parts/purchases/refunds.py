@@ -154,7 +154,7 @@ class RefundFeeds(part.Part):
             self._on_failure(ctx, me, "refunds", result)
             return
         value: Any = result.value
-        # A result that an earlier release has stored has no `details`.
+        # A stored result can lack `details`.
         for row, details in zip_longest(value["refunds"], value.get("details", ()), fillvalue=()):
             self._report(ctx, me.store, Refund(*row, *details))
         if result["page"]:

@@ -95,7 +95,7 @@ class StoreJobs(part.Part):
             refunds, next_page = resolve(self._store).refunds(since, until, page, sandbox)
         return {
             "refunds": [[str(refund.id), refund.reason, refund.quantity] for refund in refunds],
-            "details": [[refund.at, refund.buyer] for refund in refunds],  # an earlier release lacks these
+            "details": [[refund.at, refund.buyer] for refund in refunds],
             "page": self._next_page("refunds", page, next_page),
         }
 

@@ -430,7 +430,7 @@ class RankedMatch(RoomObject):
         ctx.call(seat["record"], handler, missing_ok=True, search=seat["search"], **arguments)
 
     def _ignore_result(self, ctx: Context, result: Result) -> None:
-        """The `then` of calls that an earlier release has stored."""
+        """Only stored calls name this as their `then`."""
 
     def _remaining_teams(self) -> set[int]:
         return {self.ranked_seats[key]["team"] for key in self.ranked_unsettled}

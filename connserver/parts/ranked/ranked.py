@@ -566,7 +566,7 @@ class Ranked(Part):
 
     @part.internal("ignore")
     def _ignore_result(self, ctx: Context, me: Object, result: Result) -> None:
-        """The `then` of calls that an earlier release has stored."""
+        """Only stored calls name this as their `then`."""
 
     def _record(self, ctx: Context, player: str) -> _Record | None:
         return next(iter(ctx.objects.where(self._Record, player=player)), None)

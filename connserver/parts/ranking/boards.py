@@ -373,7 +373,7 @@ class Boards(Part):
                 timer.set(self._end_season, after_s=REVIEW_POLL_INTERVAL_S)  # a recovery can lose the search
                 return
         if me.prizes < 0:
-            # An earlier release stored no `prizes`. If it has paid and the board expires, nothing is owed.
+            # A stored board can lack `prizes`. If it has paid and the board expires, nothing is owed.
             if me.is_closed() and ctx.now >= expires:
                 me.prizes = 0
             else:

@@ -8,7 +8,7 @@ parked, the move from B to C arrives first. It finds no B, and notes that key as
 move will not insert it. Until then, the player's row at A is a *stray*.
 
 Invariant: `firsts` holds the key of each page's first row, so the name of a player leaves it with their row.
-Earlier releases did not update it when rows moved; a stale key is still a lower bound for its page.
+In stored data it can be stale, but it is then still a lower bound for its page.
 """
 
 from __future__ import annotations

@@ -541,7 +541,7 @@ class Ranking(Part):
 
     @part.internal("try-prize")
     def _try_prize(self, ctx: Context, me: _Standing, prize_id: str, failures: int) -> None:
-        """The handler of retry timers, which earlier releases store under this name."""
+        """The handler of retry timers. Stored timers have this name."""
         self._send_prize(ctx, me, prize_id, failures)
 
     @part.internal("send-prize")

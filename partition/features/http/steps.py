@@ -149,7 +149,7 @@ class HttpSteps:
         if stored is None:
             return False
         if (progress := stored.progress) is None:
-            # An earlier release began it without recording its steps, so a retry might repeat one.
+            # It was stored without a record of its steps, so a retry might repeat one.
             self._answers.write(request, body)
             return False
         is_compensated = compensates(outcome, progress.footprint, self._core.plugins.kinds)

@@ -52,7 +52,7 @@ class RoomSearch:
         self._unread: set[int] = set()
         """The partitions whose openings are read when one of their searches is first used."""
         self._legacy: dict[int, str] = {}
-        """Searches that an earlier release stored as one object. Each is converted when it first changes."""
+        """Searches that are stored as one object. Each is converted when it first changes."""
         router.handle(Find, self._on_find)
         router.handle(Report, self._on_report)
 

@@ -87,7 +87,7 @@ def _refuse_unknown(fields: Message, *also_known: str) -> None:
 def _room(session: Session, fields: Message) -> str:
     room = fields.get("room")
     if isinstance(room, str) and room in session.rooms:
-        return room  # earlier releases kept it as it was typed
+        return room  # a stored room can have its name as it was typed
     stored = composed(room) if isinstance(room, str) and len(room) <= ROOM_NAME_CHARS else ""
     if not 0 < len(stored) <= ROOM_NAME_CHARS:
         raise ClientError("bad_argument", f"room: must be a name of 1 to {ROOM_NAME_CHARS} characters")

@@ -239,7 +239,7 @@ class Memberships:
         elif search is not None or joined.has_waited:
             self._sync_binding(session, room, joined)
             self._profiles.send_readings(session, [room])
-        elif not joined.number:  # a join that an earlier release has left in an outbox
+        elif not joined.number:  # a stored join can lack its number
             session.rooms.setdefault(room, 0)
         if search is not None:
             self._start_queued(search)

@@ -68,7 +68,7 @@ class StoredSession(StoredRecord):
     """The values of `Session.rooms`, in the order of `rooms`. If the list is empty, all are 0."""
     searches: list[PendingSearch] = msgspec.field(default_factory=list)
     logged_in: float = 0.0
-    """0 for a bot, or if an earlier release did not store it. It then loads as the current time."""
+    """0 for a bot, or if the stored session lacks it. It then loads as the current time."""
     roles_until: float = inf
     claims: Fields = msgspec.field(default_factory=dict)
     build: int = 0

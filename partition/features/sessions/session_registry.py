@@ -95,7 +95,7 @@ class SessionRegistry:
                 bot=record.bot,
                 hears=record.hears,
                 resumed_by=record.resumed,
-                logged_in=record.logged_in or now,  # earlier releases did not store it
+                logged_in=record.logged_in or now,  # a stored session can lack it
                 roles_until=record.roles_until,
                 claims=record.claims,
                 build=record.build,

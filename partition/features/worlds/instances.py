@@ -88,7 +88,7 @@ class Instances:
     def load(self) -> None:
         """Start to visit the stored instances, for a new primary or new plugins.
 
-        The visit also adds `holder` and `used_until` to the records of releases that lacked them.
+        The visit also adds `holder` and `used_until` to stored records that lack them.
         """
         self.expiry.clear()
         for world in self._dispatcher.plugins.worlds.values():

@@ -109,7 +109,7 @@ class Population:
         """Schedule the respawn of a vacant point, if its kind respawns."""
         point = self.points.get(vacancy.spawn_point)
         if point is not None and point.kind.declared.respawn_s is not None:
-            since = min(vacancy.since, now)  # an earlier release may have stored it with a wrong clock
+            since = min(vacancy.since, now)  # it may have been stored with a wrong clock
             heappush(self.due, (since + point.kind.declared.respawn_s, vacancy.spawn_point))
 
     def take_due(self, zone: Zone, now: float) -> list[str]:

@@ -223,7 +223,7 @@ class ZoneRegistry:
             self.set_crossings(zone, entry, (*entry.crossings, arrival))
 
     def _forget_future(self, entity: Entity) -> None:
-        """Restart a route that an earlier release has stored while the system clock was ahead."""
+        """Restart a route that was stored while the system clock was ahead."""
         now = self._turn.world_time
         route = read_route(entity.route)
         if route.start > now + STEP_S:
