@@ -1,29 +1,27 @@
 """Edits the `[[nodes]]` tables in the text of a cluster.toml, preserving all other lines. Pure.
 
-tomlkit gets one table at a time. Given the whole file, it would move scattered `[[nodes]]` or `[[plugins]]`
-together without their comments, because it takes the comment above a table for part of the previous one.
+tomlkit gets one table at a time; `table_text` explains why.
 """
 
 from __future__ import annotations
 
-import re
 import tomllib
-from io import StringIO
 
 import tomlkit
 
 from connserver.config.editing import with_values
 from connserver.config.positions import Positions
 from connserver.config.schema import ONE_NODE, ClusterSection, NodeConfig
+from connserver.config.table_text import join, split, without_table
 from connserver.errors import ClusterError
 
 
 def with_node(text: str, node: NodeConfig) -> str:
     """Append a table for this node after the existing ones."""
     if "nodes" not in tomllib.loads(text):  # the default node must be written out before another is added
-        text = _join(text, _format_table(ONE_NODE[0]))
-    before, last, after = _split_at_node(text, names_of(text)[-1])
-    return _join(_join(before + last, _format_table(node)), after)
+        text = join(text, _format_table(ONE_NODE[0]))
+    before, last, after = split(text, _lines_of(text, names_of(text)[-1]))
+    return join(join(before + last, _format_table(node)), after)
 
 
 def with_groups(text: str, groups: int) -> str:
@@ -33,14 +31,14 @@ def with_groups(text: str, groups: int) -> str:
         return text
     positions = Positions(text)
     tables = positions.tables("cluster")
-    before, table, after = _split(text, tables[0] if tables else positions.top_level())
+    before, table, after = split(text, tables[0] if tables else positions.top_level())
     edited = with_values(table, "cluster", {"partition_groups": groups})
-    return before + edited + after if tables else _join(edited, after)
+    return before + edited + after if tables else join(edited, after)
 
 
 def with_leaving(text: str, node: NodeConfig) -> str:
     """Give a node's table the values of `leaving` and `removing` that `node` has."""
-    before, table, after = _split_at_node(text, node.name)
+    before, table, after = split(text, _lines_of(text, node.name))
     document = tomlkit.parse(table)
     for key in ("leaving", "removing"):
         document["nodes"][0].pop(key, None)
@@ -51,8 +49,7 @@ def with_leaving(text: str, node: NodeConfig) -> str:
 
 def without_node(text: str, name: str) -> str:
     """Remove this node's table, the comment directly above it, and the blank line below it."""
-    before, _, after = _split_at_node(text, name)
-    return re.sub(r"(?m)(^#.*\n)+\Z", "", before) + re.sub(r"\A[ \t]*\n", "", after)
+    return without_table(text, _lines_of(text, name))
 
 
 def names_of(text: str) -> list[str]:
@@ -60,28 +57,14 @@ def names_of(text: str) -> list[str]:
     return [str(table["name"]) for table in tomllib.loads(text).get("nodes", ())]
 
 
-def _split_at_node(text: str, name: str) -> tuple[str, str, str]:
+def _lines_of(text: str, name: str) -> slice:
     tables = Positions(text).tables("nodes")
     if not tables:
         raise ClusterError(
             "`nodes` in cluster.toml is an inline array, which this command cannot change: write a [[nodes]] "
             "table for each node"
         )
-    return _split(text, tables[names_of(text).index(name)])
-
-
-def _split(text: str, table: slice) -> tuple[str, str, str]:
-    """Return the text before these lines, in them, and after them."""
-    lines = StringIO(text).readlines()  # `splitlines` also splits at characters that a comment can contain
-    return "".join(lines[: table.start]), "".join(lines[table]), "".join(lines[table.stop :])
-
-
-def _join(above: str, below: str) -> str:
-    """Join two parts of a file with a blank line, unless one of them has it already."""
-    if not above or not below:
-        return above + below
-    has_blank_line = above.endswith("\n\n") or not below.partition("\n")[0].strip()
-    return above.removesuffix("\n") + ("\n" if has_blank_line else "\n\n") + below
+    return tables[names_of(text).index(name)]
 
 
 def _format_table(node: NodeConfig) -> str:

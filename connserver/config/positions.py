@@ -1,7 +1,7 @@
-"""Finds the line of a key in a TOML file, and the lines with syntax errors, for error messages.
+"""Finds the line of a key in a TOML file, and the lines with syntax errors, for error messages and edits.
 
 Values come from `tomllib`, which has no line numbers. These come from a tree-sitter tree of the same text;
-loading that library takes 40 ms, so it happens only if there is a fault to report.
+loading that library takes 40 ms, so it happens only if there is a fault to report or a file to edit.
 """
 
 from __future__ import annotations

@@ -129,3 +129,15 @@ def test_an_invalid_edit_changes_nothing_and_is_kept(
     assert "did you mean 'burst'" in str(done.exception) and machine.values == (5, 30)
     (kept,) = machine.file.parent.glob("cluster-*.toml")
     assert str(kept) in done.stderr and "brust" in kept.read_text() and machine.file.read_text() == FILE
+
+
+def test_pull_keeps_scattered_tables_with_their_comments(machine: Machine) -> None:
+    text = (
+        '# at home\n[[nodes]]\nname = "n1"\n\n'
+        "# for the tournament\n[limits]\nburst = 5\n\n"
+        '# rented until May\n[[nodes]]\nname = "n2"\ngossip_port = 9410\n\n'
+        '# for the log collector\n[log]\nformat = "json"\n'
+    )
+    machine.file.write_text(text)
+    assert machine.run("config", "pull").exit_code == 0
+    assert machine.file.read_text() == text + "\n[storage]\nhistory_days = 30\n"
