@@ -26,6 +26,8 @@ def _with_name_replaced(source: str, old: str, new: str) -> str:
                 node.id = new
             case ast.arg(name) | ast.keyword(name) if name == old:
                 node.arg = new
+            case ast.Call(keywords=keywords) if {old, new} <= {each.arg for each in keywords}:
+                node.keywords = [each for each in keywords if each.arg != old]
             case ast.Call(ast.Attribute(attr="parametrize"), [names, *_]):
                 for constant in ast.walk(names):
                     if isinstance(constant, ast.Constant) and constant.value == old:

@@ -69,7 +69,7 @@ def list_command(context: click.Context, search: str, user: str, is_login: bool,
     elif entries:
         console().print(record_table(COLUMNS, entries))
     else:
-        echo("The ledger has no such entry. It begins with release 0.8.0.")
+        echo("The ledger has no such entry.")
 
 
 @ledger_command.command("assign")
