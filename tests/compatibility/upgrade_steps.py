@@ -5,16 +5,20 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+RENAMED_ARGUMENTS = {"partitions": "groups"}
+"""The arguments that this release renames; so far, one of `TestWorld`. Empty this after each release."""
+
 
 def apply_upgrade_steps(folder: Path) -> None:
-    """Replace `TestWorld(partitions=)` with `TestWorld(groups=)` in the Python files below a folder.
+    """Rename these arguments in the Python files below a folder.
 
-    Helpers pass the argument on, some of them in `**options`, so their parameters are renamed too.
+    Helpers pass an argument on, some of them in `**options`, so their parameters are renamed too.
     """
-    for path in folder.rglob("*.py"):
-        source = path.read_text(encoding="utf-8")
-        if "partitions=" in source or "partitions:" in source:
-            path.write_text(_with_name_replaced(source, "partitions", "groups"), encoding="utf-8")
+    for old, new in RENAMED_ARGUMENTS.items():
+        for path in folder.rglob("*.py"):
+            source = path.read_text(encoding="utf-8")
+            if f"{old}=" in source or f"{old}:" in source:
+                path.write_text(_with_name_replaced(source, old, new), encoding="utf-8")
 
 
 def _with_name_replaced(source: str, old: str, new: str) -> str:
