@@ -26,7 +26,6 @@ from connserver.config.plugin_manifest import Manifest
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.plugin.package import pack
 from partition.features.http.answers import StoredAnswer
-from partition.interface.objects import imported_code
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
 from partition.loading.loader import PACKAGE

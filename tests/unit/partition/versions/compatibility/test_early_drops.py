@@ -73,8 +73,7 @@ def test_a_drop_that_no_function_uses_passes(value):
 
 
 def test_the_advice_offers_the_move_first_and_names_the_deletion():
-    edition = "plugin = Plugin('game', '1')"
-    advice = refusal(with_axes()[0], edition, DATACLASS, PLAYER(2, BOTH), STEP(2, COPY))
+    advice = refusal(with_axes()[0], DATACLASS, PLAYER(2, BOTH), STEP(2, COPY))
     assert advice.index('pop("axes")') < advice.index("To delete its values instead, add plugin.migrate(Gear")
 
 
