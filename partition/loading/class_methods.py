@@ -27,6 +27,7 @@ from connserver.world import Avatar, Entity, Instance
 from partition.context.checks import context_first
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.methods import Method, is_server_code
+from partition.loading.rename_assembly import former_method_names
 from partition.loading.signatures import read_method_signature
 
 HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
@@ -207,8 +208,9 @@ class ClassMethods:
 
     def _is_taken(self, method: Method) -> bool:
         """Whether stored work with a method's name means another function."""
-        other = self._table.internals.get(method.name)
-        return other is not None and not other.attribute
+        if other := self._table.internals.get(method.name):
+            return not other.attribute
+        return method.yields_name and method.name in former_method_names(self._plugin)
 
     def _owners(self, attribute: str) -> list[type]:
         """Return the classes that define an attribute, nearest first."""

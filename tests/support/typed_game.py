@@ -232,8 +232,8 @@ class OneField:
     def value(self):
         return self.world.fields(self.player)["value"]
 
-    def reload(self, annotation, default):
-        self.world.use([self._plugin(annotation, default)])
+    def reload(self, annotation, default, **consent):
+        self.world.use([self._plugin(annotation, default)], **consent)
 
     def run(self, handler):
         """Run a handler, and return the last line of its incident, or ""."""

@@ -79,12 +79,7 @@ def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
         for each in _differences(declared, method):
             is_argument = not each.place.new  # as opposed to something inside one
             accepts_unknown = is_argument and method.is_open
-            if is_argument and each.place.member in method.supplied:
-                yield (
-                    f"Released clients may fail to call {name}: the server now fills `{each.place.member}`, "
-                    "and refuses calls that send it. Release clients that omit it together with this update."
-                )
-            elif each.effect in HARMFUL or (each.effect is Effect.HIDES and not accepts_unknown):
+            if each.effect in HARMFUL or (each.effect is Effect.HIDES and not accepts_unknown):
                 remedy = each.remedy
                 if "converted=" in remedy:  # conversions never run on what clients send
                     remedy = "accept both forms until they have updated"

@@ -68,7 +68,6 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
-    * `supplied`: the parameters of a client's method that the server fills.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
       they are unknown.
     """
@@ -87,7 +86,6 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     readable_schemas: tuple[int, ...] = ()
     defaults: bytes = b""
     retired_defaults: dict[str, str] = {}
-    supplied: tuple[str, ...] = ()
     factories: dict[str, str] = {}
     role: Role = "game"
 
@@ -287,8 +285,7 @@ class _Describer:
             untranslated = _Describer(self._table, plugin="", use="sent")
             by = {each.name: untranslated._slot(each.member) for each in room.by}
             shape = replace(shape, slots=shape.slots | by)
-        supplied = tuple(each.name for each in method.signature.borrows if each.supplied)
-        return replace(declared, shape=shape, targets=(), supplied=supplied)
+        return replace(declared, shape=shape, targets=())
 
     def reply(self, signature: Signature) -> Declared:
         slot = Slot("result", self.shape(signature.returns))

@@ -310,6 +310,7 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
 @pytest.mark.linux("a server with a domain")
 def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
     write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
+    (tmp_path / "web/login.key").chmod(0o600)
     with pytest.raises(ClusterError):
         Commands(Path(sys.executable), tmp_path).run("check", "--production")
     assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out

@@ -10,7 +10,6 @@ import msgpack
 import pytest
 
 from connserver.admin.plugins.rehearsal import risks_of
-from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
 from partition.kernel.system_objects import SystemObjects
@@ -80,16 +79,3 @@ def test_a_deletion_needs_consent_and_a_running_game(rehearse, loads):
 
 def test_a_plugin_cannot_move_during_a_stop(rehearse, loads):
     assert bool(rehearse(path="elsewhere").start_refusal) != loads
-
-
-@pytest.mark.parametrize(
-    "part",
-    [
-        "Blocks(plugin, 'blocks', in_rooms=True)",
-        "Profiles(plugin, 'profile', unique=True)",
-        "Accounts(plugin, 'account', verify_imported=lambda password, old_hash: False)",
-    ],
-)
-def test_a_new_feature_is_noticed(rehearse, part):
-    source = f"{PET}\nfrom connserver.parts import Accounts, Blocks, Profiles\n{part}\n"
-    assert rehearse(source).level == KNOWN

@@ -71,23 +71,18 @@ def test_a_new_default_keeps_the_marker_and_its_options(tmp_path: Path) -> None:
     assert ann.shared(ann.join("blitz")) == {"seconds": 180, "hands": {"ann": 1}}
 
 
-def test_a_game_loads_although_an_inherited_marker_cannot_apply(tmp_path: Path) -> None:
-    code = """
+@pytest.mark.parametrize("override", ["heat = 1", "hands = {}"])
+def test_an_inherited_marker_that_cannot_apply_is_refused(tmp_path: Path, override: str) -> None:
+    code = f"""
     class Base(Object):
         heat: int = transient(0)
-        gold: int = shared(0)
-        hands: dict[str, int] = shared({}, owner=True)
+        hands: dict[str, int] = shared({{}}, owner=True)
     @plugin.kind("thing", index=["heat"])
     class Thing(Base):
-        heat = 1  # warns
-        gold = 1  # warns
-        hands = {}  # warns
-    @plugin.method("game.make")
-    def make(ctx, me):
-        ctx.objects.create(Thing)
+        {override}
     """
-    assert not loaded(game(tmp_path, code)).kinds.by_name["thing"].transients
-    assert TestWorld([tmp_path]).login("ann").call("game.make")["status"] == 0
+    with pytest.raises(PluginLoadError, match=r"as in Base: .*; rename the field"):
+        TestWorld([game(tmp_path, code)])
 
 
 def test_entities_inherit_who_sees_a_field(tmp_path: Path) -> None:

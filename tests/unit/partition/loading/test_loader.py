@@ -13,7 +13,6 @@ import pytest
 from connserver.config.plugin_manifest import Manifest, read_manifest
 from connserver.errors import PluginLoadError
 from connserver.plugin import Plugin
-from partition.loading.assembly import assemble
 from partition.loading.loader import HOSTS, PACKAGE, load_plugin, load_plugins
 
 HEAD = """
@@ -290,16 +289,6 @@ def test_constants_in_a_class_need_no_type(tmp_path: Path) -> None:
     assert list(load_plugins([folder(tmp_path, UNTYPED.format("pass"))]).kinds.by_name["chess"].fields) == [
         "squares"
     ]
-
-
-@pytest.mark.filterwarnings("ignore:.*its type is missing")
-def test_what_runs_already_is_not_refused_for_a_type_that_is_missing(tmp_path: Path) -> None:
-    place = folder(tmp_path, UNTYPED.format("bag = []"))
-    assert f"{place}{os.sep}main.py:12: kind chess, field 'bag': its type is missing" in refusal(place)
-    plugin = load_plugin(place)
-    with pytest.raises(PluginLoadError, match="'bag'"):
-        assemble([plugin])
-    assemble([plugin], running=["game"])
 
 
 def test_an_error_in_another_file_of_the_plugin_names_that_file(tmp_path: Path) -> None:

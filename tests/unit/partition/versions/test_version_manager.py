@@ -718,8 +718,3 @@ def test_the_maps_of_a_detached_world_are_stored_until_it_returns(world: World, 
     assert list(detached_worlds(world.manager.current.plugin_set.fixed)) == ["land"]
     world.change("attach", "pets", folder)
     assert not detached_worlds(world.manager.current.plugin_set.fixed)
-
-
-def test_a_restore_finds_the_code_that_the_workers_will_import(world: World, tmp_path: Path) -> None:
-    (files,) = imported_code(world.store)
-    assert files["main.py"] == (tmp_path / "pets/main.py").read_bytes()

@@ -27,7 +27,7 @@ from connserver import (
 )
 from connserver.devtools.game_types.description import _Reader
 from connserver.devtools.game_types.typescript import write_typescript
-from connserver.errors import PluginWarning
+from connserver.errors import PluginLoadError, PluginWarning
 from connserver.protocol.plain_values import to_plain
 from connserver.testing import TestWorld
 from tests.support.typed_game import STORED, Cell, Color, OneField, Right, mutate, typed_game
@@ -188,12 +188,6 @@ def test_what_cannot_be_enforced_is_reported_with_its_line(annotation):
         OneField(list[annotation], [])
 
 
-@pytest.mark.parametrize("bounds", [Bounds(min=0), Bounds(max_length=1)])
-def test_bounds_on_a_field_are_reported(bounds):
-    with pytest.warns(PluginWarning, match="Bounds"):
-        assert not OneField(Annotated[int, bounds], 0).assign(-1)
-
-
 def test_a_client_cannot_set_what_a_constructor_does_not_take():
     reply = relay(Order, []).login("ann").call("game.send", value={"count": 1, "price": 0})
     assert reply["value"] == {"count": 1, "price": 5}
@@ -311,3 +305,10 @@ def test_timers_take_durations_and_aware_times():
     assert rung == [2, 30, 62]
     ann.call("game.set", when=moment.replace(tzinfo=None))
     assert "`at` has no time zone" in str(world.incidents)
+
+
+def test_bounds_on_a_field_are_reported():
+    with pytest.warns(PluginWarning, match="Bounds"):
+        assert not OneField(Annotated[int, Bounds(min=0)], 0).assign(-1)
+    with pytest.raises(PluginLoadError, match="its Bounds do not fit its type"):
+        OneField(Annotated[int, Bounds(max_length=1)], 0)

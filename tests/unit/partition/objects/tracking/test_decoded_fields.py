@@ -157,7 +157,7 @@ def test_a_removed_field_of_a_dataclass_follows_its_instance():
     game = OneField(list[Item], [])
     game.assign([Item("a", runes={1}), Item("b", runes={2})])
     with pytest.warns(UserWarning, match="is now invisible"):
-        game.reload(list[Sword], [])
+        game.reload(list[Sword], [], allow_harm=True)
     assert not game.run(lambda ctx, me: me.value.reverse())
     game.reload(list[Item], [])
     assert game.value == [Item("b", runes={2}), Item("a", runes={1})]

@@ -62,7 +62,7 @@ def test_a_kinds_own_drop_before_its_use_stops(migrations):
 def test_a_later_drop_stops_while_dormant_objects_await_the_move():
     world, _ = with_axes()
     new = DATACLASS, PLAYER(2, BOTH), STEP(2, COPY)
-    update(world, *new)
+    update(world, *new, allow_harm=True)
     assert "What Gear drops" in refusal(world, *new, DROP)
 
 

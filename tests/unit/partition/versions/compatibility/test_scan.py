@@ -78,7 +78,7 @@ def test_a_field_that_returns_with_another_type_is_tested():
     assert "title is no longer declared" in update(world, GAME)
     update(world, GAME)
     assert "Player.title changes from str to int" in refusal(world, with_field("title: int = 0"))
-    assert not refusal(world, with_field("title: str = ''"))
+    assert not refusal(world, with_field("title: str = 'sir'"))
 
 
 def test_a_plugin_that_returns_is_compared_with_the_detached_version():

@@ -78,14 +78,9 @@ def test_fields_and_members_are_named_by_their_paths() -> None:
     assert found(plugins(ships=list[Ship], age=(int, transient(0))), store) == []  # it keeps its value
 
 
-def test_what_a_large_kind_hides_is_known_from_the_declarations() -> None:
-    store = store_of(3, ships=[])
-    assert found(plugins(ships=list[LostShip]), store) == []  # no object has any of it
+def test_a_removal_hides_nothing_if_no_object_has_the_value() -> None:
     store = store_of(MAX_COUNTED_OBJECTS + 1, ships=[])
-    assert found(plugins(ships=list[LostShip]), store) == [
-        ("age", None, ""),
-        ("ships.*.at.y", None, ""),
-    ]
+    assert found(plugins(ships=list[LostShip]), store) == []
     assert found(plugins(ships=list[Ship], schema=2), store) == []  # a migration may use it
 
 

@@ -1,0 +1,225 @@
+"""A version that an earlier release has stored is refused where this one would run it differently."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
+from connserver.errors import PluginLoadError
+from connserver.testing import TestWorld
+from partition.loading.assembly import assemble
+from partition.loading.loader import load_plugin
+from tests.support.plugin_folders import plugin_folder
+
+BEFORE_CONVERSIONS = FeatureLevel.CLUSTER_TIME
+HEAD = """
+from typing import Annotated
+from msgspec import Meta
+from connserver import *
+from connserver.parts import *
+from connserver.world import *
+
+@plugin.kind("house")
+class House(Object):
+    rent: int = 1
+"""
+PLAYER = """
+@plugin.kind("player", user=True)
+class Player(Object):
+    gold: int = shared(0)
+"""
+
+# In each case, `# here` marks the lines that the refusal must name. The edit replaces the first string.
+SAFE_RULES = {
+    "caller": (
+        """
+        @plugin.method("game.pay")  # here
+        def pay(ctx, me, caller: Player): ...
+        @plugin.room("table")
+        class Table(RoomObject):
+            @method("table.bet")  # here
+            def bet(self, ctx, member, caller: Player): ...
+        """,
+        ("caller:", "payer:"),
+    ),
+    "watched user": ("    def on_watch(self, ctx): ...  # here\n", ("on_watch", "_watch")),
+    "check": (
+        """
+        @plugin.gate
+        def gate(ctx):
+            if ctx.build < 3 or not ctx.user_name:
+                return False
+            if ctx.build > 9:
+                return "staff" in ctx.roles and not ctx.build % 2
+            return "welcome"  # here
+        """,
+        ('"welcome"', "True"),
+    ),
+    "private room": (
+        """
+        @plugin.room("duel", members=(1, 2))
+        class Duel(RoomObject): ...
+        Invitations(plugin, "friends", "duel")  # here
+        """,
+        ("Invitations(", "# ("),
+    ),
+    "timer": (
+        """
+        @plugin.internal  # here
+        def charge(ctx, me: Player, house: House | None): ...
+        """,
+        ("House | None", "House"),
+    ),
+    "webhook": (
+        """
+        @plugin.http("POST", "/pay", verify=lambda request: True, on="ann", key=lambda request: "k")  # here
+        def pay(ctx, me: Player, request): ...
+        """,
+        ("key=", "merge=True, key="),
+    ),
+    "conversion": (
+        """
+        @plugin.kind("pet", schema=2)
+        class Pet(Object):
+            name: str = ""
+            age: int = 0
+        plugin.migrate(Pet, to=2, converted={"name": str, "age": int})  # here
+        """,
+        ('"name": str', '"name": lambda value: str(value)'),
+    ),
+}
+CONTEXT = """
+@plugin.room("match")
+class Match(RoomObject):
+    def on_start(self, context): ...
+    def score(self, player): ...
+    def finish(self, context): ...  # here
+"""
+CONVERSIONS = {
+    "tuple": (
+        """
+        @plugin.method("game.dig")  # here
+        def dig(ctx, me, at: tuple[int, int]): ...
+        @plugin.background  # here
+        def think(at: tuple[int, int]): ...
+        """,
+        ("tuple[int, int]", "list[int]"),
+    ),
+    "constraint": (
+        """
+        @plugin.kind("pet")
+        class Pet(Object):
+            age: Annotated[int, Meta(ge=0)] = 0  # here
+        @plugin.method("game.buy")  # here
+        def buy(ctx, me, count: Annotated[int, Meta(ge=0)]): ...
+        """,
+        ("Annotated[int, Meta(ge=0)]", "int"),
+    ),
+    "object method": (
+        """
+        @plugin.kind("safe")
+        class Safe(Object):
+            @method("safe.open")  # here
+            def open(self, ctx): ...
+        """,
+        ("@method", "#"),
+    ),
+}
+
+
+def write(folder: Path, code: str, *, is_accepted: bool = False) -> Path:
+    body = code if code.startswith("    def") else dedent(code)
+    file = plugin_folder(folder, "game", HEAD + PLAYER + body) / "main.py"
+    if is_accepted:
+        file.write_text(file.read_text().replace('version="1.0"', 'version="1.0", edition=2027'))
+    return folder
+
+
+def refusal(folder: Path, level: int) -> str:
+    try:
+        assemble([load_plugin(folder)], levels={"game": level})
+    except PluginLoadError as error:
+        return str(error)
+    return ""
+
+
+def named_lines(text: str) -> set[int]:
+    """The lines in a refusal, without that of `Plugin(…)`."""
+    return {int(line) for line in re.findall(r"main\.py:(\d+): (?!once)", text)}
+
+
+def marked_lines(folder: Path) -> set[int]:
+    lines = (folder / "main.py").read_text().splitlines()
+    return {number for number, line in enumerate(lines, 1) if line.endswith("# here")}
+
+
+@pytest.mark.parametrize(
+    ("level", "code", "edit"),
+    [
+        *(pytest.param(OLDEST, *case, id=name) for name, case in SAFE_RULES.items()),
+        *(pytest.param(BEFORE_CONVERSIONS, *case, id=name) for name, case in CONVERSIONS.items()),
+    ],
+)
+def test_each_affected_line_is_named_until_it_is_edited(tmp_path, level, code, edit):
+    stored = write(tmp_path / "stored", code)
+    assert named_lines(refusal(stored, level)) == marked_lines(stored)
+    assert not refusal(stored, level + 1)
+    assert not refusal(write(tmp_path / "edited", code.replace(*edit)), level)
+    assert not refusal(write(tmp_path / "accepted", code, is_accepted=True), level)
+
+
+def test_a_rule_that_was_never_optional_applies_to_every_earlier_version(tmp_path):
+    stored = write(tmp_path / "stored", CONTEXT, is_accepted=True)
+    assert named_lines(refusal(stored, OLDEST)) == marked_lines(stored)
+    assert not refusal(stored, KNOWN)
+    assert not refusal(write(tmp_path / "edited", CONTEXT.replace("context", "ctx")), OLDEST)
+
+
+def test_callers_that_cannot_load_are_listed_together(tmp_path):
+    stored = write(tmp_path, SAFE_RULES["caller"][0].replace("caller: Player", "caller: str"))
+    assert named_lines(refusal(stored, OLDEST)) == marked_lines(stored)
+
+
+def test_the_servers_own_code_needs_no_edit(tmp_path):
+    parts = """
+    Accounts(plugin, "account"); Chat(plugin, "chat"); Presence(plugin, "friends"); Blocks(plugin, "blocks")
+    Profiles(plugin, "profile", unique=True, searchable=True); Leaderboard(plugin, "best")
+    Ranking(plugin, "week"); RoomList(plugin, "rooms")
+    @plugin.room("match", members=(1, 4))
+    class Match(Rounds): ...
+    @World(plugin, "realm", TileMap.empty(8, 8)).avatar("hero")
+    class Hero(Avatar): ...
+    """
+    assert not refusal(write(tmp_path, parts), BEFORE_CONVERSIONS)
+
+
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [
+        (
+            """
+            @plugin.room("bomb")
+            class Bomb(RoomObject):
+                @method("bomb.end")
+                def on_end(self, ctx, member): ...
+            """,
+            "the server calls on_end, so it cannot have @method",
+        ),
+        (
+            """
+            class Boat:
+                def launch(self): ...
+            @World(plugin, "realm", TileMap.empty(8, 8)).avatar("hero")
+            class Hero(Avatar, Boat): ...
+            """,
+            "Avatar.launch hides this method",
+        ),
+    ],
+)
+def test_a_member_with_one_of_the_servers_names_is_refused(tmp_path, code, message):
+    with pytest.raises(PluginLoadError, match=message):
+        TestWorld([write(tmp_path, code)])
