@@ -1,7 +1,7 @@
 """The defaults that depend on where a game runs: `durability` and `every_hours`. Pure.
 
-Each machine derives them for itself, and they are never part of the shared settings. Releases that lack them
-therefore compute the same shared settings from the same file, and an upgrade does not look like an edit.
+Each machine derives them for itself, and they are never part of the shared settings. The same file
+therefore gives the same shared settings on every machine, and a changed default does not look like an edit.
 
 The shared settings also omit "process" and 0, which turn these defaults off. A machine takes such an
 *opt-out* from its own cluster.toml, so a stale file can only err on the safe side.

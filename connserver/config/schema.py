@@ -414,7 +414,7 @@ class LocalConfig:
     is_service: bool = rolling(False)
     """Whether a system service runs the cluster, or `deploy` is about to install one."""
     opt_outs: tuple[str, ...] | None = rolling(None)
-    """See `safe_defaults`. None if they do not apply: under `dev`, and in releases up to 0.7.0."""
+    """See `safe_defaults`. None if they do not apply, as under `dev`."""
     derived: tuple[str, ...] = rolling(())
     """The settings whose values come from `safe_defaults`."""
 

@@ -1,8 +1,8 @@
 """The directions that `avatar.steer` carries.
 
 A *heading* is a pair of integers, of which the longer is ±HEADING_SCALE. A pair from -1 to 1 is one of eight
-directions instead. Releases up to 0.5.0 know only those, and their clients predict them without the rules
-that headings have added, so the two stay apart even where they point the same way.
+directions instead. Clients predict those without the rules for headings, so the two stay apart even where
+they point the same way.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def hello_fields(
 
 
 def read_build(value: Value) -> int:
-    """Return a client's build number, or 0. Nothing is an error, because release 0.6.0 ignored the field."""
+    """Return a client's build number, or 0 if it is missing or invalid."""
     try:
         build = convert(value or 0, int)
     except ValueError:

@@ -17,7 +17,7 @@ from msgspec.msgpack import Decoder
 from connserver.protocol.packing import array_header
 
 MAX_SPLICES: Final = 16
-"""Per list. Client libraries up to release 0.6.0 copy a list for each splice if it has a listener."""
+"""Per list. It bounds a client's work, because applying a splice can copy the whole list."""
 ANCHOR_ITEMS: Final = 4
 ANCHOR_BYTES: Final = 24
 """An anchor is a run of equal items that ends a splice. It needs enough items to be no coincidence in a list

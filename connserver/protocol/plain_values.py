@@ -201,7 +201,7 @@ def _accepting_lists(name: str) -> Any:
 class ArgumentTuple(tuple[Any, ...]):
     """A tuple that a handler receives as an argument.
 
-    Games of earlier releases expect a list, so it can be compared with and stored as one.
+    Its plain form is a list, so it can be compared with a list, and stored in a field without a type.
     """
 
     __slots__ = ()

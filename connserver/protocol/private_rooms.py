@@ -1,7 +1,7 @@
 """The privacy of rooms.
 
 A room stores its privacy. A new one takes it from a prefix of its name, so that it holds before the first
-member's `on_join`. A room that release 0.7.0 has named gets it from its invitation code.
+member's `on_join`. A stored room whose name has no such prefix gets it from its invitation code.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 The handshake is the name of each connection and precedes each published message, so a receiver knows the
 sender's version and process before it reads anything that depends on them.
 
-Every release must be able to read it: keep the words and their order, and add new ones at the end. Releases
-that predate it sent only the first word.
+Every release must be able to read it: keep the words and their order, and add new ones at the end. A peer
+that sends only the first word is too old to join.
 """
 
 from __future__ import annotations

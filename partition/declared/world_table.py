@@ -164,7 +164,7 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
 
     @property
     def client_features(self) -> list[str]:
-        """What it uses that the client libraries of release 0.4.0 would not show correctly."""
+        """What it uses that a client would not show correctly if its join omits `chunks`."""
         features = {
             "editable or generated maps": self.declared.editable,
             "projectiles": any(kind.flight for kind in self.kinds),

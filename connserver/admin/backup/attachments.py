@@ -236,7 +236,7 @@ class Attachments:
     requirements: bytes
     web_files: list[ZipInfo]
     origin: Origin | None
-    """None up to release 0.6.0."""
+    """None in a backup of release 0.6.0 or earlier."""
     _archive: ZipFile
 
     def verify(self, show: Callable[[str], None]) -> None:

@@ -60,7 +60,7 @@ class Departures(Part):
         record = self._records.find(ctx, me.named)
         if record is not None and record.left_for == device_hash(caller):
             raise Refused(
-                "has_progress",  # released clients know this code, so their players can still switch back
+                "has_progress",  # a client that handles this code already offers to switch back
                 f"this {provider_of(identity)} user has another player, who may have progress; ask, then "
                 "send `switch: true` to return to that player, or `move: true` to link this one instead",
             )

@@ -75,7 +75,7 @@ class Identities(Part):
             return ctx.background(
                 verifier.identify, then=self._start_claim, token=token, switch=bool(switch), move=move
             )
-        # Released clients that send ID tokens do not expect `has_progress`, so they must ask for it.
+        # With an ID token, a client gets `has_progress` only if it asks for that with `switch: false`.
         switch = switch is not False
         return ctx.background(self._identify, then=self._start_claim, token=token, switch=switch, move=move)
 

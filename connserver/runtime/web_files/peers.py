@@ -1,7 +1,6 @@
 """Asks the gossip process of another node for its published web files (see `gossip.web_files`).
 
-These messages use the socket between gossip processes, which admits only members of the cluster. A release
-that does not know them ignores them.
+These messages use the socket between gossip processes, which admits only members of the cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ TRANSFER_TIMEOUT_S: Final = 30.0
 class GetState(msgspec.Struct, frozen=True, tag=True):
     """Asks for a `FilesState`. It also tells the node that `source` has the version `offered`.
 
-    With `served`, a node without a published version describes its directory. Older releases ignore that.
+    With `served`, a node without a published version describes its directory.
     """
 
     offered: Version = Version()

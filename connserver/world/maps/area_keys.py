@@ -2,7 +2,7 @@
 
 Tiled's object IDs can be missing, repeated after a merge, or renumbered. An area's key is therefore
 `LABEL@BOUNDS`: checksums of its type and name, and of its bounding box. Each key is stored after the object's
-ID, because release 0.4.0 reads only IDs and skips other words.
+ID. The IDs are used only if a stored value has no keys.
 """
 
 from __future__ import annotations

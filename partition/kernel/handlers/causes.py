@@ -4,8 +4,7 @@ All callbacks that follow from one request, timer or command form one *action*. 
 caller, including to other groups. The ID starts with a timestamp, so that history rows are stored in order.
 
 The ID of a *payment* is a version 8 UUID instead of version 7. That mark reaches other groups and the history
-without a field of its own, even through workers of a release that does not know it. Payments have an ID
-whether or not a history is kept.
+without a field of its own. Payments have an ID whether or not a history is kept.
 
 Invariant: the history has every change to a plugin's object exactly once, or reports a gap. Causes share a
 log entry and a PostgreSQL transaction with their changes.
