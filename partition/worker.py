@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import ref
@@ -50,6 +50,7 @@ from connserver.storage.ownership import ArchiveAccess
 from connserver.system import IMPORT_TIME_FACTOR
 from connserver.system.event_loop import busy_clock
 from connserver.transport.driver import create_process_loop, open_context
+from connserver.util.files import replace_file
 from partition.features.dispatcher import Dispatcher
 from partition.kernel.handlers.deadline import Watchdog
 from partition.kernel.handlers.log_attribution import LogAttribution
@@ -322,8 +323,14 @@ class Worker:
             self._stop(f"the plugins cannot be used: {why}", 1)
             return
         # Try again later, because the group can choose other plugins; until then this worker does not attach.
-        self._plugin_loader.failed(self._routes.entry(self._group))
-        self._lifeline.waiting(why, PLUGINS_UNLOADABLE)
+        route = self._routes.entry(self._group)
+        self._plugin_loader.failed(route)
+        if self._plugin_loader.awaits_last_resort(route):
+            self._lifeline.waiting("the stored plugins cannot be loaded; about to try their directories")
+        else:
+            with suppress(OSError):  # a status line has only the beginning of a list of edits
+                replace_file(self._options.locations.plugin_problem_file(self._options.name), why, sync=False)
+            self._lifeline.waiting(why, PLUGINS_UNLOADABLE)
         self._gossip.report_now()
         self._loop.call_later(PLUGIN_RETRY_S, self._state.load, self._role.era, 0)
 

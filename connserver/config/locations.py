@@ -86,6 +86,10 @@ class Locations:
         memory = memory_folder(self.cluster_dir)
         return self.node_dir(node) if memory is None else _ensure_folder(memory / node, 0o700)
 
+    def plugin_problem_file(self, worker: str) -> Path:
+        """The whole reason why a worker has last failed to load its group's plugins."""
+        return self.run_dir() / f"{worker}.problem"
+
     def log_spool(self, process: str) -> Path | None:
         """The file in memory for the lines that wait for a process's log file, if there is one."""
         memory = memory_folder(self.cluster_dir)

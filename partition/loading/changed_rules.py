@@ -96,7 +96,7 @@ def _describe(findings: Iterable[tuple[SourceLine, str]]) -> list[str]:
 
 
 def _report(plugin: Plugin, edits: Iterable[str]) -> str:
-    heading = f"plugin {plugin.name} was stored by an earlier release, and needs these edits for this one:"
+    heading = f"plugin {plugin.name}: it was stored by an earlier release, and needs these edits:"
     return "\n  ".join([heading, *edits])
 
 

@@ -22,11 +22,13 @@ class PluginLoader:
         self._versions = versions
         self._unserved_since = 0.0
         """Since when no worker has been able to load the group's plugins, or 0."""
+        self._has_tried_folders = False
 
     def load(self, store: Store) -> None:
         """Load the plugins and build their indexes, or raise PluginLoadError. Called in a thread."""
         since = self._unserved_since
         last_resort = since > 0 and self._loop.time() - since >= PLUGIN_FALLBACK_DELAY_S
+        self._has_tried_folders = last_resort
         stored, _ = self._versions.stored_plugin_set(store)
         if stored is not None:  # no command can list the plugins of workers that keep crashing
             newer = [f"{each.name} {each.newer.digest[:8]}" for each in stored.plugins if each.newer]
@@ -44,3 +46,8 @@ class PluginLoader:
             self._unserved_since = 0.0
         elif not self._unserved_since:
             self._unserved_since = self._loop.time()
+
+    def awaits_last_resort(self, route: RouteEntry | None) -> bool:
+        """Whether the plugins' folders may yet start the group, so that a failure is not final."""
+        is_served = route is not None and route.state == "ready"
+        return not is_served and not self._has_tried_folders

@@ -76,8 +76,7 @@ class BackgroundRunner:
             error = refusal
         except Exception as failure:
             error = ClientError("plugin_error", f"{work.function} failed", incident=scrub(repr(failure)))
-            if cluster.plugins.providers:  # the tests of earlier games rely on `check` to pass after this
-                self._report(error.reason, failure)
+            self._report(error.reason, failure)
         return Result.of(value, error)
 
     def _attempt_job(self, group: int, work: Background) -> Result:

@@ -63,8 +63,10 @@ def with_folders(
             copy = loader.stage(package.data, str(folders[plugin.name]))
         except (PluginLoadError, OSError):
             continue  # the chosen version stays
-        if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
-            version = Version(copy.manifest.version, package.digest, copy.source)
+        if copy.manifest.name != plugin.name:
+            continue
+        version = Version(copy.manifest.version, package.digest, copy.source)
+        if package.digest != plugin.chosen.digest:
             level = plugin_set.level_of(plugin.chosen.digest)
             if level < KNOWN and not is_reload and package.digest not in plugin_set.digests:
                 plugin_set = replace(plugin_set, levels={**plugin_set.levels, package.digest: level})
@@ -72,6 +74,8 @@ def with_folders(
             plugin_set = plugin_set.reloaded(plugin.name, version)
             code[package.digest] = package.data
             changed.append(plugin.name)
+        elif not Path(plugin.chosen.folder).exists():  # errors must name the files that can be edited
+            plugin_set = plugin_set.reloaded(plugin.name, version)
     plugin_set = loader.without_unloadable_sources(plugin_set, code, changed)
     table = loader.load(plugin_set, code).table
     for plugin in earlier:
