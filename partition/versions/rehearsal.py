@@ -37,6 +37,7 @@ from partition.versions.plugin_set import (
 )
 from partition.versions.repairs import (
     check_offline,
+    check_stored,
     may_need_edits,
     refuse_unattended,
     repair_folders,
@@ -112,8 +113,7 @@ class Rehearser:
         running = self._load_stored(stored)
         try:
             if running is not None and self._is_upgrade:
-                remembered = Declarations.unpack(stored.declarations)
-                self._add_result(check_offline(objects(), stored, PluginTable(), remembered, running))
+                self._add_result(check_stored(objects(), stored, running))
             if self._game is not None:
                 self._check(group, objects, stored, running, self._game)
         except PluginLoadError as error:

@@ -142,13 +142,27 @@ def check_offline(
     store.bind(running.kinds)
     data = stored_data(store, running, remembered=stored.fixed, now=time.time())
     data.refuse_changed_options(new)
-    scan = Scan(old, new, data.counts, is_rollback=is_rollback)
+    result = _test_values(Scan(old, new, data.counts, is_rollback=is_rollback), store, running)
+    impacts = assess(running, outline_of(new, data.entities), data, store.snapshot())
+    return replace(result, impacts=[*result.impacts, *impacts])
+
+
+def check_stored(store: Store, stored: PluginSet, table: PluginTable) -> ScanResult:
+    """Compare a group's own plugins with what it remembers of them. Raises PluginLoadError.
+
+    The code is the same, so any difference comes from this release or its libraries.
+    """
+    refuse_changed_options(table, stored.fixed, store.counts(), time.time())
+    refuse_lowered_retentions(table, stored.fixed, Census(store.snapshot()))
+    scan = Scan(Declarations.unpack(stored.declarations), table, store.counts())
+    return _test_values(scan, store, PluginTable())
+
+
+def _test_values(scan: Scan, store: Store, running: PluginTable) -> ScanResult:
     with closing(GroupValues(store, running)) as values:
         scan.test(values.all(scan.scope))
     result = scan.result()
-    impacts = [*(with_names(impact, [store]) for impact in result.impacts), *result.dropped]
-    impacts += assess(running, outline_of(new, data.entities), data, store.snapshot())
-    return replace(result, impacts=impacts)
+    return replace(result, impacts=[*(with_names(each, [store]) for each in result.impacts), *result.dropped])
 
 
 def refuse_unattended(repaired: PluginSet, table: PluginTable, store: Store) -> None:
