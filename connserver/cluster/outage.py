@@ -8,7 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.status import GroupStatus, Status
-from connserver.cluster.states import ABLE, LIVING, AlertName
+from connserver.cluster.states import ABLE, LIVING, PLUGINS_UNLOADABLE, AlertName, group_of_worker
 from connserver.errors import ClusterError
 
 GAME_DOWN: Final[AlertName] = "game-down"
@@ -120,6 +120,12 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
             status.storage.error,
             needed_nodes=absent,  # they may have checkpoints
         )
+    workers = [
+        row for row in status.processes if row.role == "worker" and group_of_worker(row.name) == group.id
+    ]
+    if workers and all(row.reason_code == PLUGINS_UNLOADABLE for row in workers):
+        next_step = "Correct them in their directories, which the workers try every few seconds"
+        return Outage(f"no worker can load the plugins of group {group.id}", next_step, workers[0].reason)
     if group.state == "starting":
         next_step = "Wait, and see `cs-cluster logs` if it makes no progress"
         return Outage(f"group {group.id} is starting", next_step, group.reason, may_pass=True)

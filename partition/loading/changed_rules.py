@@ -13,7 +13,9 @@ import ast
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from itertools import chain
+from types import FunctionType
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.errors import PluginLoadError
@@ -52,14 +54,11 @@ class Change(NamedTuple):
     """Whether a plugin with `ACCEPT` has run by this rule already."""
 
 
-def refuse_changed_rules(table: PluginTable, levels: Mapping[str, int]) -> None:
-    """Raise PluginLoadError with all the edits that plugins of these levels need."""
-    reports = []
+def report_changed_rules(table: PluginTable, levels: Mapping[str, int]) -> Iterator[str]:
+    """Yield a report for each plugin that needs edits, given the levels at which they were stored."""
     for plugin in table.registries:
         if edits := needed_edits(plugin, table, levels.get(plugin.name, KNOWN)):
-            reports.append(_report(plugin, edits))
-    if reports:
-        raise PluginLoadError("\n".join(reports))
+            yield _report(plugin, edits)
 
 
 def needed_edits(plugin: Plugin, table: PluginTable, level: int) -> list[str]:
@@ -74,7 +73,9 @@ def needed_edits(plugin: Plugin, table: PluginTable, level: int) -> list[str]:
         can_accept |= change.is_acceptable and bool(found)
     findings.sort(key=lambda finding: (finding[0].file, finding[0].line))
     if can_accept:
-        findings.append((plugin.source, f"once the code above suits the new rules, write {ACCEPT}"))
+        findings.append(
+            (plugin.source, f"once every line above suits the new rules, confirm that with {ACCEPT}")
+        )
     return _describe(findings)
 
 
@@ -152,7 +153,9 @@ def _object_methods(plugin: Plugin, table: PluginTable) -> Findings:
 def _callers(plugin: Plugin, table: PluginTable) -> Findings:
     for handler in _own(client_entry_points(table), plugin):
         signature = handler.signature
-        if signature.takes(CALLER) or any(each.name == CALLER for each in signature.borrows):
+        layers = _game_layers(handler.unbound or handler.function)
+        is_in_fields = signature.rest and any(CALLER in each.__code__.co_consts for each in layers)
+        if is_in_fields or signature.takes(CALLER) or any(each.name == CALLER for each in signature.borrows):
             edit = "rename it if clients choose it, or else annotate it with the class of users"
             yield handler.source, f"{handler.name}: the server now fills `{CALLER}`; {edit}"
 
@@ -167,19 +170,26 @@ def _watched_users(plugin: Plugin, table: PluginTable) -> Findings:
 
 
 def _check_results(plugin: Plugin, table: PluginTable) -> Findings:
-    for check in access_checks(plugin):
-        function = inspect.unwrap(check)
-        if is_server_code(function) or is_predicate(check) or not inspect.isfunction(function):
-            continue
+    checks = (check for check in access_checks(plugin) if not is_predicate(check))
+    for function in chain.from_iterable(map(_game_layers, checks)):
         edit = "return None or True to allow, and raise Refused to refuse"
         text = f"{function.__name__} now keeps a player out unless it returns None or True; {edit}"
         if (syntax := function_syntax(function)) is None:
-            yield source_of(function), text
+            yield SourceLine(file=function.__code__.co_filename, line=function.__code__.co_firstlineno), text
             continue
         file, definition = syntax
         for line, value in returned_values(definition):
             if not _is_verdict(value):
                 yield SourceLine(file=file, line=line), text
+
+
+def _game_layers(function: Any) -> Iterator[FunctionType]:
+    """Yield a handler and the game's decorators around it, each of which can replace its result."""
+    while function is not None:
+        function = getattr(function, "__func__", function)
+        if inspect.isfunction(function) and not function.__globals__["__name__"].startswith("connserver."):
+            yield function
+        function = getattr(function, "__wrapped__", None)
 
 
 def _is_verdict(value: ast.expr | None) -> bool:

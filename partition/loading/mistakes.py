@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeAlias
 
+from connserver.errors import PluginLoadError
 from connserver.plugin.declarations import (
     HookDeclaration,
     InternalDeclaration,
@@ -17,7 +18,7 @@ from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import DECLARED, RoomObject, RoomTick
-from connserver.plugin.source_lines import source_of
+from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.protocol.introspection import parameters_of
 from connserver.world import Avatar, Entity
@@ -33,15 +34,19 @@ BUILT_IN_TOPICS: Final = ("speech", "contact", "expiry", "ranked")
 """The topics that games name whether or not they use a part that guards them."""
 
 
-def report_mistakes(plugin: Plugin, *, is_test: bool) -> None:
-    """Raise PluginLoadError or warn, with file and line, if the plugin has such a mistake."""
+def find_mistakes(plugin: Plugin, *, is_test: bool) -> Iterator[str]:
+    """Yield each mistake for which a plugin is refused, with its file and line, and warn of the others."""
     for kind in plugin.kinds:
         annotated = {name for base in kind.cls.__mro__ for name in inspect.get_annotations(base)}
         for owner, name, value in _attributes(kind.cls):
-            if inspect.isfunction(value):
-                _check_method(kind, name, value)
-            elif name not in annotated:
-                check_attribute(kind, owner, name, value, is_test=is_test)
+            try:
+                _check_hook_name(kind, owner, name, value)
+                if inspect.isfunction(value):
+                    _check_method(kind, name, value)
+                elif name not in annotated:
+                    check_attribute(kind, owner, name, value, is_test=is_test)
+            except PluginLoadError as mistake:
+                yield str(mistake)
     for function in (*plugin.user_callbacks, *(migration.function for migration in plugin.migrations)):
         _warn_if_suspending(function)
     callbacks: list[Callback] = [
@@ -58,7 +63,8 @@ def report_mistakes(plugin: Plugin, *, is_test: bool) -> None:
     for callback in (*callbacks, *plugin.presences, *plugin.logins, *plugin.profiles, *plugin.deletions):
         _warn_if_suspending(callback.function)
         if next(iter(parameters_of(callback.function)), "") == "self":
-            callback.source.refuse(
+            yield (
+                f"{callback.source.file}:{callback.source.line}: "
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; move it "
                 "out, as (ctx, me, …), or write @method(…) if clients may call it, @every(…) in a room, or "
                 "nothing for timers and calls"
@@ -75,17 +81,25 @@ def warn_of_missing_guards(table: PluginTable) -> None:
             )
 
 
+def _check_hook_name(kind: KindDeclaration, owner: type, name: str, value: object) -> None:
+    base = Avatar if issubclass(kind.cls, Avatar) else base_of(kind.cls)
+    if not (name.startswith("on_") and hasattr(base, name)):
+        return
+    is_rooms_field = base is RoomObject and not callable(getattr(kind.cls, name))
+    if is_rooms_field or declaration_of(kind.cls, name):
+        source = source_of(value) if inspect.isfunction(value) else source_of_attribute(owner, name)
+        (source or kind.source).refuse(
+            f"kind {kind.name}: the server calls {name}, so it cannot be a field, or have @method or @every; "
+            "rename it"
+        )
+
+
 def _check_method(kind: KindDeclaration, name: str, function: Callable[..., Any]) -> None:
     declared = getattr(function, DECLARED, None)
     if isinstance(declared, RoomTick) and not issubclass(kind.cls, RoomObject | Entity):
         source_of(function).refuse(
             f"kind {kind.name}: @every is for rooms, so nothing calls {name}; write a function outside of "
             "the class, with @plugin.every"
-        )
-    base = Avatar if issubclass(kind.cls, Avatar) else base_of(kind.cls)
-    if name.startswith("on_") and hasattr(base, name) and declaration_of(kind.cls, name):
-        source_of(function).refuse(
-            f"kind {kind.name}: the server calls {name}, so it cannot have @method or @every; rename it"
         )
     if name == "__post_init__":
         source_of(function).warn(

@@ -7,6 +7,7 @@ know. The first worker to notice repeats the split, before any group continues.
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from typing import Final
 
 from connserver.cluster.messages import Image
@@ -37,6 +38,7 @@ def regroup(
     *,
     reserved: int = 0,
     is_split: bool = False,
+    plugin_folders: Mapping[str, str] = {},
 ) -> None:
     """Give the world in `objects` these groups, in the current transaction; see `regrouped`.
 
@@ -46,7 +48,14 @@ def regroup(
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
     changes = regrouped(
-        images, even_groups(begun), after, round_, now=time.time(), reserved=reserved, is_split=is_split
+        images,
+        even_groups(begun),
+        after,
+        round_,
+        now=time.time(),
+        reserved=reserved,
+        is_split=is_split,
+        plugin_folders=plugin_folders,
     )
     write_images(connection, changes)
 

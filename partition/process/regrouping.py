@@ -59,6 +59,7 @@ def regrouped(
     now: float,
     reserved: int = 0,
     is_split: bool = False,
+    plugin_folders: Mapping[str, str] = {},
 ) -> list[Image]:
     """Return the changes that give the game data the groups `after`. Deleted objects have no data.
 
@@ -68,6 +69,7 @@ def regrouped(
     * `now`: the Unix time.
     * `reserved`: the `reserved_ids` of later data, if any is known.
     * `is_split`: whether their cluster started with fewer groups.
+    * `plugin_folders`: where their cluster has its plugins, by name.
 
     Raises ClusterError if the groups cannot change. Unchanged groups keep their plugins, and quarantined
     callbacks stay quarantined. Claims on plugins are withdrawn, because each update's restore point has one.
@@ -106,9 +108,11 @@ def regrouped(
         if not is_same:
             plugin_set = _common_plugins(store, before, code, previous)
             if plugin_set is not None:
-                write_plugin_set(objects, first, plugin_set.without_claims(), code)
-        elif (kept := read_plugin_set(store, first)) and kept.changes:
-            objects.write(plugin_set_oid(first), PLUGIN_SET_KIND, kept.without_claims().fields())
+                write_plugin_set(objects, first, plugin_set.without_claims().relocated(plugin_folders), code)
+        elif (kept := read_plugin_set(store, first)) is not None:
+            restored = kept.without_claims().relocated(plugin_folders)
+            if restored != kept:
+                objects.write(plugin_set_oid(first), PLUGIN_SET_KIND, restored.fields())
         outbox = Outbox(objects, first, unserved_s=lambda group: None)
         for body in calls.get(group, ()):
             outbox.send(group, body)

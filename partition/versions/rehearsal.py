@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
 
@@ -11,12 +15,13 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.active_settings import active_config
-from connserver.config.plugin_manifest import NATIVE, read_manifest
+from connserver.config.plugin_manifest import NATIVE, folders_by_name, read_manifest
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS
 from connserver.plugin.impacts import Impact
 from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
+from connserver.system import IMPORT_TIME_FACTOR
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
 from partition.objects.schema.kinds import PLUGIN_SET_KIND
@@ -37,13 +42,16 @@ from partition.versions.plugin_set import (
 )
 from partition.versions.repairs import (
     check_offline,
+    check_repaired,
     check_stored,
+    declarations_before,
     may_need_edits,
     refuse_unattended,
-    repair_folders,
     with_folders,
 )
 from partition.versions.staging import StagingFolder
+
+IMPORT_TIMEOUT_S = 60 * IMPORT_TIME_FACTOR
 
 Probe = Callable[[Sequence[Path]], bool]
 """Returns whether another Python environment can load the plugins in these folders."""
@@ -95,9 +103,12 @@ class Rehearser:
         self._game = game
         self._probe = probe
         self._is_upgrade = is_upgrade
-        self._loader = PluginLoader(StagingFolder(folder), {}, blocked=self._config.local.blocked_plugin)
+        self._loader = PluginLoader(
+            StagingFolder(folder), {}, blocked=config.local.blocked_plugin, watch_import=_watch_import
+        )
         self._code: dict[str, bytes] = {}
         self._probed: set[tuple[Path, ...]] = set()
+        self._needs_edits = False
 
     def add(self, group: int, snapshot: Snapshot) -> None:
         """Try the update on a group. Its objects are read only if its plugins or their rules change."""
@@ -125,8 +136,10 @@ class Rehearser:
             return self._loader.load(stored, self._code).table
         except PluginLoadError as error:
             findings.stored_loads = False
-            if str(error) not in findings.stored_refusals:
-                findings.stored_refusals.append(str(error))
+            self._needs_edits |= may_need_edits(stored, error)
+            for text in (str(error), *_edited_folders(stored)):
+                if text not in findings.stored_refusals:
+                    findings.stored_refusals.append(text)
             return None
 
     def _add_result(self, result: ScanResult) -> None:
@@ -202,20 +215,23 @@ class Rehearser:
             if folder.is_relative_to(game):
                 folders[name] = self._config.file.parent / folder.relative_to(game)
         try:
-            old = Declarations.unpack(kept.declarations)
+            old = declarations_before(kept, self._loader, self._code)
             repaired = with_folders(kept, folders, self._loader, self._code, old)
             table = self._loader.load(repaired, self._code).table
             # Several machines start with the active settings, whatever their files say.
             at_start = self._config if is_one_machine(self._config.nodes) else active_config(self._config)
             if at_start.auth.provider == "plugin":
                 table.require_login()
-            refuse_unattended(repaired, table, store)
+            if self._needs_edits:
+                check_repaired(repaired, table, store, old, is_upgrade=True)
+            else:
+                refuse_unattended(repaired, table, store)
         except PluginLoadError as error:
             self.findings.start_refusal = str(error)
 
 
 def try_start(config: ClusterConfig, images: Iterable[Image], folder: Path) -> Findings:
-    """Load the plugins among a backup's objects as its workers would. Code is unpacked in `folder`.
+    """Start as a backup's workers would, on its plugins and some objects. Code is unpacked in `folder`.
 
     The plugins' folders may have the bug that a restore is to remove, so they stand in only for code that
     cannot run here as it is: that of an earlier release, or a library for another machine.
@@ -223,12 +239,12 @@ def try_start(config: ClusterConfig, images: Iterable[Image], folder: Path) -> F
     store = Store()
     store.load(images)
     code = read_code(store)
-    loader = PluginLoader(StagingFolder(folder), {})
+    loader = PluginLoader(StagingFolder(folder), {}, watch_import=_watch_import)
     used: set[str] = set()
     try:
-        for _, fields in readable(store.images(PLUGIN_SET_KIND)):
-            stored = PluginSet.of(fields)
-            started = _started_set(stored, config, loader, code)
+        for _, fields in list(readable(store.images(PLUGIN_SET_KIND))):
+            stored = PluginSet.of(fields).relocated(folders_by_name(each.path for each in config.plugins))
+            started = _started_set(stored, store, loader, code)
             for plugin in started.plugins:
                 if plugin.chosen.digest != stored.digest_of(plugin.name):
                     used.add(plugin.chosen.folder)
@@ -237,20 +253,44 @@ def try_start(config: ClusterConfig, images: Iterable[Image], folder: Path) -> F
     return Findings(loaded_folders=sorted(used))
 
 
-def _started_set(
-    stored: PluginSet, config: ClusterConfig, loader: PluginLoader, code: dict[str, bytes]
-) -> PluginSet:
+def _started_set(stored: PluginSet, store: Store, loader: PluginLoader, code: dict[str, bytes]) -> PluginSet:
     try:
         loader.load(stored, code)
         return stored
     except PluginLoadError as error:
+        needs_edits = may_need_edits(stored, error)
         is_native = any(copy.manifest.language == NATIVE for copy, _ in loader.staged(stored, code))
-        if not (is_native or may_need_edits(stored, error)):
+        if not (needs_edits or is_native):
             raise
-        folders = repair_folders(stored, (each.path for each in config.plugins), error)
-    repaired = with_folders(stored, folders, loader, code, Declarations.unpack(stored.declarations))
-    loader.load(repaired, code)
-    return repaired
+    folders = {plugin.name: Path(plugin.chosen.folder) for plugin in stored.plugins}
+    old = declarations_before(stored, loader, code)
+    repaired = with_folders(stored, folders, loader, code, old)
+    return check_repaired(repaired, loader.load(repaired, code).table, store, old, is_upgrade=needs_edits)
+
+
+def _edited_folders(stored: PluginSet) -> Iterator[str]:
+    for version in (plugin.chosen for plugin in stored.plugins):
+        with suppress(OSError, PluginLoadError):
+            if pack(Path(version.folder)).digest != version.digest:
+                yield f"{version.folder} has changed since it was loaded, so it may only need a reload."
+
+
+@contextmanager
+def _watch_import(name: str) -> Iterator[None]:
+    """End the process if an import hangs. Its last output names the plugin, also if that ends it."""
+
+    def give_up() -> None:
+        print(f"plugin {name} was not imported within {IMPORT_TIMEOUT_S:g} s", file=sys.stderr, flush=True)
+        os._exit(1)
+
+    print(f"importing plugin {name}", file=sys.stderr, flush=True)
+    timer = threading.Timer(IMPORT_TIMEOUT_S, give_up)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        print("checking the game data", file=sys.stderr, flush=True)
 
 
 def _read_objects(snapshot: Snapshot) -> Store:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from itertools import takewhile
 from pathlib import Path
@@ -12,14 +12,13 @@ from msgspec.structs import replace
 
 from connserver import telemetry
 from connserver.cluster.feature_levels import KNOWN
-from connserver.config.plugin_manifest import read_manifest
-from connserver.errors import MissingLibrary, PluginLoadError
+from connserver.errors import BlockedPlugin, MissingLibrary, PluginLoadError
 from connserver.limits import PLUGIN_COUNT_S
 from connserver.plugin.package import pack
 from partition.declared.plugin_table import PluginTable
 from partition.loading.changed_rules import refuse_reread_values
 from partition.objects.store import Store
-from partition.versions.compatibility.declarations import Declarations
+from partition.versions.compatibility.declarations import Declarations, declarations_of
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.fixed_options import refuse_changed_options
 from partition.versions.compatibility.scan import Scan, ScanResult
@@ -63,19 +62,15 @@ def with_folders(
             copy = loader.stage(package.data, str(folders[plugin.name]))
         except (PluginLoadError, OSError):
             continue  # the chosen version stays
-        if copy.manifest.name != plugin.name:
-            continue
-        version = Version(copy.manifest.version, package.digest, copy.source)
-        if package.digest != plugin.chosen.digest:
+        if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
             level = plugin_set.level_of(plugin.chosen.digest)
             if level < KNOWN and not is_reload and package.digest not in plugin_set.digests:
                 plugin_set = replace(plugin_set, levels={**plugin_set.levels, package.digest: level})
                 earlier.append(plugin)
+            version = Version(copy.manifest.version, package.digest, copy.source)
             plugin_set = plugin_set.reloaded(plugin.name, version)
             code[package.digest] = package.data
             changed.append(plugin.name)
-        elif not Path(plugin.chosen.folder).exists():  # errors must name the files that can be edited
-            plugin_set = plugin_set.reloaded(plugin.name, version)
     plugin_set = loader.without_unloadable_sources(plugin_set, code, changed)
     table = loader.load(plugin_set, code).table
     for plugin in earlier:
@@ -103,27 +98,26 @@ def _refuse_reread_values(
         raise PluginLoadError(with_source_path(str(error), Path(repaired.folder), str(folder))) from None
 
 
-def repair_folders(
-    plugin_set: PluginSet, configured: Iterable[Path], error: PluginLoadError
-) -> dict[str, Path]:
-    """Return the folders that replace a set which has failed with this error, by plugin.
-
-    A backup can come from another machine. If its plugins need edits, those in cluster.toml stand in for the
-    folders that do not exist here.
-    """
-    folders = {plugin.name: Path(plugin.chosen.folder) for plugin in plugin_set.plugins}
-    if may_need_edits(plugin_set, error):
-        for folder in configured:
-            with suppress(PluginLoadError):
-                name = read_manifest(folder, built=False).name
-                if name in folders and not folders[name].exists():
-                    folders[name] = folder.resolve()
-    return folders
-
-
 def may_need_edits(plugin_set: PluginSet, error: PluginLoadError) -> bool:
     """Whether this release may be the reason why a set has failed to load."""
-    return bool(plugin_set.levels) and not isinstance(error, MissingLibrary)
+    return bool(plugin_set.levels) and not isinstance(error, MissingLibrary | BlockedPlugin)
+
+
+def declarations_before(stored: PluginSet, loader: PluginLoader, code: Mapping[str, bytes]) -> Declarations:
+    """Return what the unloadable plugins of a set have declared, as far as that is known."""
+    if not stored.declarations and stored.levels:
+        with suppress(PluginLoadError):  # it is only described, and so need not follow the changed rules
+            return declarations_of(loader.load(replace(stored, levels={}), code).table)
+    return Declarations.unpack(stored.declarations)
+
+
+def _refuse_losses(losses: list[str]) -> None:
+    if losses:
+        listed = "".join(f"\n  {loss}" for loss in losses)
+        raise PluginLoadError(
+            "the plugins' directories would change stored data, and a start cannot ask for consent. Make "
+            f"only the edits for this release, and reload the others once the game runs:{listed}"
+        )
 
 
 def check_offline(
@@ -172,18 +166,24 @@ def refuse_unattended(repaired: PluginSet, table: PluginTable, store: Store) -> 
     table.refuse_unreadable(store)
 
 
-def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> PluginSet:
+def check_repaired(
+    repaired: PluginSet, table: PluginTable, store: Store, old: Declarations, *, is_upgrade: bool
+) -> PluginSet:
     """Return the set to store. Raises PluginLoadError if it changes a fixed option or deletes data.
 
-    Harm is only logged, and looked for only briefly: all players of the group wait, and nobody can consent.
+    Harm is looked for only briefly, because all players of the group wait. Nobody can consent to it, so it
+    stops an upgrade, which needs none. Otherwise it is logged.
     """
     deadline = time.monotonic() + PLUGIN_COUNT_S
     refuse_unattended(repaired, table, store)
-    scan = Scan(Declarations.unpack(repaired.declarations), table, store.counts())
+    scan = Scan(old, table, store.counts())
     with closing(GroupValues(store, PluginTable())) as values:
         scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))
     result = scan.result()
     is_partial = time.monotonic() >= deadline
+    if is_upgrade:  # the counts are lower bounds, because the time or the store may be limited
+        harms = [replace(with_names(each, [store]), is_partial=True) for each in result.impacts if each.harms]
+        _refuse_losses([*map(str, harms), *map(str, result.dropped), *(each.text for each in result.resets)])
     for impact in result.impacts:
         if impact.harms:
             harm = replace(with_names(impact, [store]), is_partial=is_partial)

@@ -5,7 +5,7 @@ Loading is a single transaction, so partly loaded game data is never visible.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from connserver.errors import ClusterError
@@ -85,11 +85,13 @@ def load_as(
     layout: Groups | None = None,
     later: Sequence[Image] = (),
     leave_out: Sequence[str] = (),
+    plugin_folders: Mapping[str, str] = {},
 ) -> None:
     """Load a backup as the game data of a new cluster.
 
     The database must be empty, or belong to the cluster `replaces`. `layout` is the result of splitting the
-    initial `groups`. The backup's ledger is merged with the `later` one.
+    initial `groups`. The backup's ledger is merged with the `later` one. Its plugins keep their code, but
+    the `plugin_folders` of this game replace the directories from which that was read.
     """
     from connserver.storage.ownership import drop_tables
     from connserver.storage.ranges import stored_groups
@@ -109,7 +111,14 @@ def load_as(
         newest = archived_ledger(connection)
         reserved = max(reserved, archived_reserved_ids(connection))
         _become(
-            connection, dsn, name=name, groups=groups, cluster_id=cluster_id, reserved=reserved, layout=layout
+            connection,
+            dsn,
+            name=name,
+            groups=groups,
+            cluster_id=cluster_id,
+            reserved=reserved,
+            layout=layout,
+            plugin_folders=plugin_folders,
         )
         merge = Merge.of(archived_ledger(connection), [*newest, *later], leave_out)
         write_images(connection, merge.changes(stored_groups(connection)))
@@ -196,6 +205,7 @@ def _become(
     groups: int,
     cluster_id: str,
     reserved: int,
+    plugin_folders: Mapping[str, str],
     layout: Groups | None = None,
 ) -> None:
     """Assign the loaded game data to another cluster, with all groups consistent as of one point in time.
@@ -218,7 +228,15 @@ def _become(
     layout = layout or even_groups(groups)
     current_round = last_round + 2 if len(layout) > 1 else 0  # the previous round is complete
     is_split = len(layout) > groups
-    regroup(connection, initial_groups, layout, current_round, reserved=reserved, is_split=is_split)
+    regroup(
+        connection,
+        initial_groups,
+        layout,
+        current_round,
+        reserved=reserved,
+        is_split=is_split,
+        plugin_folders=plugin_folders,
+    )
     history_start = connection.execute(READ_HISTORY_START).fetchone()
     connection.execute("DELETE FROM partition_groups")
     for group in layout:

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Final
 
 from connserver.cluster.admin_api.status import UPGRADE_TURN, GroupStatus, NodeStatus, ProcessStatus, Status
-from connserver.cluster.states import GONE, AlertName
+from connserver.cluster.states import GONE, PLUGINS_UNLOADABLE, AlertName
 from connserver.runtime.process import ENTRY_MODULES
 
 READY_TIMEOUT_S: Final = 300.0
@@ -89,7 +89,7 @@ def new_failure(before: Status, now: Status, node: str) -> str:
 def why_not_ready(status: Status, node: str) -> str:
     """Name a process or replica of a node that is not ready."""
     processes = processes_of(status, node)
-    for process in processes:
+    for process in sorted(processes, key=lambda process: process.reason_code != PLUGINS_UNLOADABLE):
         if process.state != "ready":
             return f"{process.name} is {process.state}" + (f": {process.reason}" if process.reason else "")
     return _stale_replica(status.groups, {node}) if processes else "its processes are not known yet"

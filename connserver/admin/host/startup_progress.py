@@ -17,6 +17,7 @@ from connserver.cluster.states import (
     FORK_SERVER,
     METRICS,
     NOTIFIER,
+    PLUGINS_UNLOADABLE,
     SQL,
     STORAGE,
     group_of_worker,
@@ -113,7 +114,7 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
         steps=tuple(steps),
         reached=tuple(reached),
         waits=tuple(
-            f"{record.name}: {record.reason}"
+            f"{record.name}: {_headline(record)}"
             for record in records
             if record.reason and (record.state == "starting" or record.state == "backoff")
         ),
@@ -128,6 +129,11 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
         alone=bool(gossips) and all(record.state == "failed" for record in gossips),
         unserved=_unserved(records),
     )
+
+
+def _headline(record: ProcessRecord) -> str:
+    """A list of edits is cut off here; the start's blockers have all of it."""
+    return record.reason.partition("\n")[0] if record.reason_code == PLUGINS_UNLOADABLE else record.reason
 
 
 def _unserved(records: Sequence[ProcessRecord]) -> tuple[int, ...]:

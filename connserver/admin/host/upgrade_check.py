@@ -39,7 +39,10 @@ def check_running_plugins(
         )
     if refusals := [*findings.stored_refusals, *filter(None, [findings.refusal])]:
         heading = f"version {release()} cannot run the game's plugins as they are"
-        remedy = "Correct them, reload them with `cs-cluster plugin reload`, and upgrade again"
+        remedy = (
+            "The line numbers are those of the running code. Correct it, reload it with `cs-cluster plugin "
+            "reload`, and upgrade again, which may find more"
+        )
         raise ClusterError("\n".join([f"{heading}, so nothing was changed:", *refusals, remedy]))
     risks = risks_of(findings)
     if risks.missing_flags():

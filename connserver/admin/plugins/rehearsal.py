@@ -31,6 +31,8 @@ from connserver.plugin.reset_fields import distinct
 from partition.interface.rehearsal import Findings, rehearse, try_start
 
 PROBE: Final = Path(__file__).with_name("probe.py")
+REPORTED_STATUS: Final = 70
+"""The program's exit status if its last line says why it has no result."""
 
 
 class Rehearsal(Struct, frozen=True, kw_only=True, tag=True):
@@ -60,7 +62,6 @@ def run_rehearsal(
     account_name: str = "",
     environment: Mapping[str, str] | None = None,
     directory: Path = Path("/"),
-    timeout_s: float | None = None,
 ) -> Findings:
     """Raises ClusterError if there is no result. By default, the process has this one's account."""
     credentials: dict[str, Any] = {}
@@ -68,23 +69,20 @@ def run_rehearsal(
         if (account := system.find_account(account_name)) is None:
             raise ClusterError(f"the service's account {account_name} does not exist; create it")
         credentials = {"user": account.uid, "group": account.gid, "extra_groups": system.group_ids(account)}
-    try:
-        process = subprocess.run(
-            [sys.executable, "-P", "-Xutf8", "-m", __name__],
-            input=msgspec.json.encode(request),
-            cwd=directory,
-            env=environment,
-            capture_output=True,
-            timeout=timeout_s,
-            check=False,
-            **credentials,
-        )
-    except subprocess.TimeoutExpired:
-        raise ClusterError(f"the plugins were not loaded within {timeout_s:g} s") from None
+    process = subprocess.run(
+        [sys.executable, "-P", "-Xutf8", "-m", __name__],
+        input=msgspec.json.encode(request),
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        check=False,
+        **credentials,
+    )
     with suppress(msgspec.DecodeError):
         return msgspec.json.decode(process.stdout, type=Findings)
     reason = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-    reason = reason or system.describe_exit(process.returncode)
+    if process.returncode != REPORTED_STATUS:
+        reason = f"the check ended with {system.describe_exit(process.returncode)}; its last output: {reason}"
     raise ClusterError(f"the plugins could not be checked against the game data: {reason}")
 
 
@@ -125,6 +123,7 @@ def main() -> None:
             reply.write(msgspec.json.encode(_answer(request)))
         except ConnServerError as error:
             print(error, file=sys.stderr, flush=True)
+            os._exit(REPORTED_STATUS)
     os._exit(0)  # also ends threads that a plugin has started
 
 

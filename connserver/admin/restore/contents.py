@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -28,8 +29,9 @@ if TYPE_CHECKING:
 ROW_BYTES: Final = 100
 """What PostgreSQL adds to an object, with its index entry."""
 CODE_SUFFIX: Final = ".code"
-"""Of the file beside a staged backup that has its plugins' objects, which saves a second scan."""
-IMPORT_TIMEOUT_S: Final = 120
+"""Of the file beside a staged backup that has its plugins' objects and a sample of the game's."""
+SAMPLED_OBJECTS: Final = 100
+"""Of each kind and schema. They show what edited plugins would lose, without a second scan."""
 
 
 class Contents(NamedTuple):
@@ -59,12 +61,16 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     objects = size = 0
     code = []
     ledger = []
+    samples: defaultdict[tuple[str, int], list[Image]] = defaultdict(list)
     running: Counter[tuple[str, str, str]] = Counter()
     for image in newest_images(backup, show):
         if image.data is None:
             continue
         size += ROW_BYTES + len(image.data)
-        objects += not image.kind.startswith("cs.")
+        if not image.kind.startswith("cs."):
+            objects += 1
+            if len(sample := samples[image.kind, image.schema]) < SAMPLED_OBJECTS:
+                sample.append(image)
         if image.kind in MERGED_KINDS:
             ledger.append(image)
         if image.kind in PLUGIN_KINDS:
@@ -73,7 +79,7 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
                 running.update(plugin_code(image.kind, read_fields(image)))
     size += sum(ROW_BYTES + len(row) for table in backup.tables(["history"]) for row in table.rows)
     with replacing(backup.path.with_suffix(CODE_SUFFIX)) as stream:
-        stream.write(msgspec.json.encode(code))
+        stream.write(msgspec.json.encode([*code, *chain.from_iterable(samples.values())]))
     rows = [row for table in backup.tables(["partition_groups"]) for row in table.values()]
     rows.sort(key=lambda row: int(row["group_id"] or 0))
     firsts = tuple(int(row["first_partition"] or 0) for row in rows)
@@ -113,7 +119,7 @@ def require_loadable_code(config: ClusterConfig, staged: Path, say: Callable[[st
 
     with acting_as(Locations(config).owner):
         images = msgspec.json.decode(staged.with_suffix(CODE_SUFFIX).read_bytes(), type=list[Image])
-        findings = run_rehearsal(Start(config=to_text(config), images=images), timeout_s=IMPORT_TIMEOUT_S)
+        findings = run_rehearsal(Start(config=to_text(config), images=images))
     if findings.refusal:
         raise ClusterError(
             f"the backup's plugins cannot be loaded here, so nothing was changed: {findings.refusal}\n"

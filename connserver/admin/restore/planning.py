@@ -144,8 +144,8 @@ def plan_restore(
     warnings = [*warnings_about(backup, config), *_warnings(config, present, len(firsts))]
     if contents.has_earlier_code:
         warnings.append(
-            "an earlier release has stored the backup's plugins; if this one refuses them, the game starts "
-            "with the code in their directories instead"
+            "that code is from an earlier release. If it needs edits for this one, the game starts with the "
+            "code in the plugins' directories instead, unless that would lose data"
         )
     order = Order(
         cluster_id=cluster_id,

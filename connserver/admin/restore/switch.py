@@ -41,6 +41,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
+from connserver.config.plugin_manifest import folders_by_name
 from connserver.errors import ClusterError, StorageError
 from connserver.protocol.ids import Groups
 from connserver.storage.lock import StateLock
@@ -101,6 +102,7 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
             on_progress=lambda rows: progress.show(f"loading the backup: {rows:,} rows"),
             replaces=database_owner(dsn) if journal.saved else _incomplete_id(order),
             layout=Groups(order.firsts),
+            plugin_folders=folders_by_name(plugin.path for plugin in config.plugins),
             later=later_ledger(config, backup, present, progress),
             leave_out=order.leave_out,
         )

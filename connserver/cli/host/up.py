@@ -286,7 +286,9 @@ def _start_in_background(config: ClusterConfig, *, is_restored: bool, as_json: b
         processes = [asdict(process) for process in started.processes]
         print_json({"processes": processes, **to_document(started.blockers)}, pretty=False)
         return int(started.has_failures)
-    show_table(started.processes, config.file, foreground=False, page=page_address(config, started.processes))
+    if not started.blockers.unloadable:  # its advice to try the game would hide the reason
+        page = page_address(config, started.processes)
+        show_table(started.processes, config.file, foreground=False, page=page)
     for line in started.blockers.lines:
         echo(line)
     if not started.blockers.lines:

@@ -5,6 +5,7 @@ import pytest
 from connserver.admin.status import history_warning
 from connserver.cluster.admin_api.status import Alert, StorageStatus
 from connserver.cluster.outage import find_outage, refuse_needed_node
+from connserver.cluster.states import PLUGINS_UNLOADABLE
 from connserver.errors import ClusterError
 from tests.support.status import (
     NODES,
@@ -50,6 +51,12 @@ def test_cause_next_step_and_needed_disks(status, cause, next_step, needed):
     assert next_step in outage.next_step
     assert outage.needed_nodes == needed
     assert outage.may_pass == (next_step == "Wait")
+
+
+def test_plugins_that_no_worker_can_load_are_not_worth_waiting_for():
+    worker = process_status("w-n1-0", state="starting", reason="main.py:3: …", reason_code=PLUGINS_UNLOADABLE)
+    outage = find_outage(cluster_status(groups=[group_status(0, state="starting")], processes=[worker]))
+    assert "can load the plugins" in outage.cause and not outage.may_pass
 
 
 def test_the_error_of_a_library_comes_last():

@@ -59,6 +59,29 @@ SAFE_RULES = {
         """,
         ('"welcome"', "True"),
     ),
+    "decorated check": (
+        """
+        import functools
+        def logged(check):
+            @functools.wraps(check)
+            def run(self, ctx, member):
+                check(self, ctx, member)
+                return "ok"  # here
+            return run
+        @plugin.room("hall")
+        class Hall(RoomObject):
+            @logged
+            def on_join(self, ctx, member): ...
+        """,
+        ('"ok"', "None"),
+    ),
+    "caller among fields": (
+        """
+        @plugin.method("game.tell")  # here
+        def tell(ctx, me, **fields): return fields.get("caller")
+        """,
+        ('"caller"', '"sender"'),
+    ),
     "private room": (
         """
         @plugin.room("duel", members=(1, 2))
@@ -184,6 +207,20 @@ def test_callers_that_cannot_load_are_listed_together(tmp_path):
     assert named_lines(refusal(stored, OLDEST)) == marked_lines(stored)
 
 
+def test_refused_declarations_are_listed_with_the_changed_rules(tmp_path):
+    rooms = """
+        @plugin.room("bomb")
+        class Bomb(RoomObject):
+            on_end: int = 0  # here
+            wires = []  # here
+        @plugin.room("tower")
+        class Tower(RoomObject):
+            on_watch: str = shared("")  # here
+    """
+    stored = write(tmp_path, rooms + "    " + SAFE_RULES["caller"][0].lstrip(" "))
+    assert named_lines(refusal(stored, OLDEST)) == marked_lines(stored)
+
+
 def test_the_servers_own_code_needs_no_edit(tmp_path):
     parts = """
     Accounts(plugin, "account"); Chat(plugin, "chat"); Presence(plugin, "friends"); Blocks(plugin, "blocks")
@@ -207,7 +244,7 @@ def test_the_servers_own_code_needs_no_edit(tmp_path):
                 @method("bomb.end")
                 def on_end(self, ctx, member): ...
             """,
-            "the server calls on_end, so it cannot have @method",
+            "the server calls on_end, so it cannot be a field, or have @method",
         ),
         (
             """

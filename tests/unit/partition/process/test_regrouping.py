@@ -131,6 +131,17 @@ def test_the_update_before_which_a_game_is_restored_does_not_stay_open(groups: i
     assert [each.state for each in read_plugin_set(store, 0).changes] == [WITHDRAWN]
 
 
+@pytest.mark.parametrize("groups", [1, 2])
+def test_restored_plugins_are_read_from_the_new_games_folders(groups: int) -> None:
+    folders = {"game": "/here/plugin"}
+    changed = regrouped(
+        plugins_of("1"), even_groups(1), even_groups(groups), 5, now=0, plugin_folders=folders
+    )
+    store = Store()
+    store.load(image for image in changed if image.data)
+    assert read_plugin_set(store, 0).plugins[0].chosen == Version("1", "digest 1", "/here/plugin")
+
+
 def test_groups_with_different_plugins_keep_their_number() -> None:
     images = plugins_of("1", "2")
     with pytest.raises(ClusterError, match="set `partition_groups = 2`"):

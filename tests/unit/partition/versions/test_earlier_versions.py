@@ -10,11 +10,12 @@ from unittest.mock import Mock, patch
 import msgpack
 import pytest
 
-from connserver.admin.plugins.rehearsal import risks_of
+from connserver.admin.plugins.rehearsal import Start, risks_of, run_rehearsal
 from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import load_cluster
-from connserver.errors import PluginLoadError
+from connserver.config.serialization import to_text
+from connserver.errors import ClusterError, PluginLoadError
 from connserver.plugin.package import pack
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
@@ -22,7 +23,13 @@ from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.versions import dry_load, dry_run
 from partition.versions.planning import PluginChange
-from partition.versions.plugin_set import PluginSet, plugin_set_oid, read_plugin_set
+from partition.versions.plugin_set import (
+    PluginSet,
+    Version,
+    plugin_set_oid,
+    read_plugin_set,
+    write_plugin_set,
+)
 from partition.versions.rehearsal import Findings, Rehearser, try_start
 from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import plugin_folder
@@ -116,6 +123,30 @@ def test_a_directory_with_other_edits_is_held_to_the_same_rules(tmp_path):
     assert not group.start().current.table.gates
 
 
+@pytest.mark.parametrize("is_remembered", [True, False])
+@pytest.mark.parametrize(
+    ("source", "loss"),
+    [
+        ("", "The kind pet is removed"),
+        (PET.replace("gold", "coins"), "Pet.gold"),
+        (
+            PET.replace("'pet'", "'pet', schema=2") + "plugin.migrate(Pet, to=2, dropped=['gold'])",
+            "removes gold",
+        ),
+    ],
+)
+def test_a_start_refuses_a_directory_that_would_lose_values(tmp_path, source, loss, is_remembered):
+    group = Group(tmp_path, LENIENT)
+    if not is_remembered:
+        group.rewrite(without="declarations")
+    group.store.put(Image(OID, "pet", 1, msgpack.packb({"gold": 7})))
+    group.edit(source)
+    with pytest.raises(PluginLoadError, match=f"(?s)cannot ask for consent.*{loss}"):
+        group.start(last_resort=True)
+    assert loss in group.rehearse(group.folder).start_refusal
+    assert loss in group.try_start().refusal
+
+
 def test_a_repair_cannot_accept_a_conversion_that_no_release_has_tested(tmp_path):
     group = Group(tmp_path, TITLES)
     group.edit(TITLES, is_accepted=True)
@@ -166,11 +197,29 @@ def test_an_upgrade_finds_values_that_the_same_code_now_reads_differently(tmp_pa
     assert "Pet.gold" in harm.text and harm.count == 1
 
 
+def test_an_error_in_a_rolled_back_version_names_that_version(tmp_path):
+    group = Group(tmp_path, PET)
+    group.edit("import connserver.ids")
+    package = pack(group.plugin)
+    plugin_set = group.stored.with_source("pets", Version("1.0", package.digest, str(group.plugin)))
+    write_plugin_set(group.objects, 0, plugin_set, {package.digest: package.data})
+    refusal = group.rehearse().stored_refusals[0]
+    assert f"replaced version 1.0 ({package.digest[:8]})" in refusal
+
+
+@pytest.mark.slow
+def test_a_check_that_a_plugin_ends_names_the_plugin(tmp_path):
+    group = Group(tmp_path, "import os, sys\nif 'pytest' not in sys.modules: os._exit(0)")
+    with pytest.raises(ClusterError, match="exit status 0; its last output: importing plugin pets"):
+        run_rehearsal(Start(config=to_text(group.config), images=list(group.store)))
+
+
 def test_a_restore_uses_a_directory_only_for_code_that_needs_edits(tmp_path):
     assert Group(tmp_path / "harmless", PET).try_start() == Findings()
     group = Group(tmp_path / "game", LENIENT)
     assert "return None or True" in group.try_start().refusal
     group.edit(PET)
+    assert "may only need a reload" in group.rehearse().stored_refusals[-1]
     assert group.try_start() == Findings(loaded_folders=[str(group.plugin)])
 
 
