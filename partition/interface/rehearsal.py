@@ -10,7 +10,8 @@ from connserver.config import ClusterConfig
 from connserver.storage.connection import connect, storage_errors
 from connserver.storage.ranges import stored_groups
 from partition.archive.sql import WHOLE_BOUNDS, Snapshot
-from partition.versions.rehearsal import Findings, Probe, Rehearser, try_start
+from partition.versions.backup_start import try_start
+from partition.versions.rehearsal import Findings, Probe, Rehearser
 
 __all__ = ["Findings", "rehearse", "try_start"]
 

@@ -187,7 +187,8 @@ def _game_layers(function: Any) -> Iterator[FunctionType]:
     """Yield a handler and the game's decorators around it, each of which can replace its result."""
     while function is not None:
         function = getattr(function, "__func__", function)
-        if inspect.isfunction(function) and not function.__globals__["__name__"].startswith("connserver."):
+        module = getattr(function, "__globals__", {}).get("__name__", "")
+        if inspect.isfunction(function) and not module.startswith(("connserver.", "partition.")):
             yield function
         function = getattr(function, "__wrapped__", None)
 

@@ -5,17 +5,16 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
 
 from msgspec import Struct
 
-from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.active_settings import active_config
-from connserver.config.plugin_manifest import NATIVE, folders_by_name, read_manifest
+from connserver.config.plugin_manifest import read_manifest
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS
 from connserver.plugin.impacts import Impact
@@ -24,9 +23,7 @@ from connserver.plugin.reset_fields import ResetField
 from connserver.system import IMPORT_TIME_FACTOR
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
-from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
-from partition.objects.stored_form import readable
 from partition.objects.tables.bulk_load import BulkLoad
 from partition.versions.compatibility.declarations import Declarations, declarations_of
 from partition.versions.compatibility.scan import ScanResult
@@ -66,7 +63,7 @@ class Findings(Struct, kw_only=True):
     * `lacks_migration_source`: a version whose migrations they may need cannot be imported.
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
     * `start_refusal`: why workers would not load them as their last resort.
-    * `loaded_folders`: those that workers would load instead of a backup's plugins; see `try_start`.
+    * `loaded_folders`: those that workers would load instead of a backup's plugins; see `backup_start`.
     """
 
     stored_loads: bool = True
@@ -104,7 +101,7 @@ class Rehearser:
         self._probe = probe
         self._is_upgrade = is_upgrade
         self._loader = PluginLoader(
-            StagingFolder(folder), {}, blocked=config.local.blocked_plugin, watch_import=_watch_import
+            StagingFolder(folder), {}, blocked=config.local.blocked_plugin, watch_import=watch_import
         )
         self._code: dict[str, bytes] = {}
         self._probed: set[tuple[Path, ...]] = set()
@@ -230,44 +227,6 @@ class Rehearser:
             self.findings.start_refusal = str(error)
 
 
-def try_start(config: ClusterConfig, images: Iterable[Image], folder: Path) -> Findings:
-    """Start as a backup's workers would, on its plugins and some objects. Code is unpacked in `folder`.
-
-    The plugins' folders may have the bug that a restore is to remove, so they stand in only for code that
-    cannot run here as it is: that of an earlier release, or a library for another machine.
-    """
-    store = Store()
-    store.load(images)
-    code = read_code(store)
-    loader = PluginLoader(StagingFolder(folder), {}, watch_import=_watch_import)
-    used: set[str] = set()
-    try:
-        for _, fields in list(readable(store.images(PLUGIN_SET_KIND))):
-            stored = PluginSet.of(fields).relocated(folders_by_name(each.path for each in config.plugins))
-            started = _started_set(stored, store, loader, code)
-            for plugin in started.plugins:
-                if plugin.chosen.digest != stored.digest_of(plugin.name):
-                    used.add(plugin.chosen.folder)
-    except PluginLoadError as error:
-        return Findings(refusal=str(error))
-    return Findings(loaded_folders=sorted(used))
-
-
-def _started_set(stored: PluginSet, store: Store, loader: PluginLoader, code: dict[str, bytes]) -> PluginSet:
-    try:
-        loader.load(stored, code)
-        return stored
-    except PluginLoadError as error:
-        needs_edits = may_need_edits(stored, error)
-        is_native = any(copy.manifest.language == NATIVE for copy, _ in loader.staged(stored, code))
-        if not (needs_edits or is_native):
-            raise
-    folders = {plugin.name: Path(plugin.chosen.folder) for plugin in stored.plugins}
-    old = declarations_before(stored, loader, code)
-    repaired = with_folders(stored, folders, loader, code, old)
-    return check_repaired(repaired, loader.load(repaired, code).table, store, old, is_upgrade=needs_edits)
-
-
 def _edited_folders(stored: PluginSet) -> Iterator[str]:
     for version in (plugin.chosen for plugin in stored.plugins):
         with suppress(OSError, PluginLoadError):
@@ -276,7 +235,7 @@ def _edited_folders(stored: PluginSet) -> Iterator[str]:
 
 
 @contextmanager
-def _watch_import(name: str) -> Iterator[None]:
+def watch_import(name: str) -> Iterator[None]:
     """End the process if an import hangs. Its last output names the plugin, also if that ends it."""
 
     def give_up() -> None:

@@ -22,6 +22,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.versions import dry_load, dry_run
+from partition.versions.backup_start import try_start
 from partition.versions.planning import PluginChange
 from partition.versions.plugin_set import (
     PluginSet,
@@ -30,7 +31,7 @@ from partition.versions.plugin_set import (
     read_plugin_set,
     write_plugin_set,
 )
-from partition.versions.rehearsal import Findings, Rehearser, try_start
+from partition.versions.rehearsal import Findings, Rehearser
 from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import plugin_folder
 
