@@ -206,7 +206,7 @@ class Operator:
             if ask.call_count > 1:
                 return
             self.prepare(other)
-            self.game.run(*self.words[other], "--yes")
+            self.game.run(*self.words[other], "--allow-harm" if other == "reload" else "--yes")
             self.record(other)
             if held == "reset":
                 self.stop()

@@ -124,7 +124,7 @@ def test_reverting_a_reload_restores_only_the_blockers_that_still_exist(missing,
     tower = spawn_across_border(yard, yard.Tower)
     yard.editable = missing != "editable"
     edited = yard.plugin(map_name="other" if missing == "map" else "main")
-    yard.world.use([Plugin("game", "1.0") if missing == "world" else edited])
+    yard.world.use([Plugin("game", "1.0") if missing == "world" else edited], allow_harm=True)
     if is_deleted:
         delete(yard, tower)
     yard.editable = True
