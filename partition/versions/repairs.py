@@ -115,7 +115,7 @@ def _refuse_losses(losses: list[str]) -> None:
     if losses:
         listed = "".join(f"\n  {loss}" for loss in losses)
         raise PluginLoadError(
-            "the plugins' directories would change stored data, and a start cannot ask for consent. Make "
+            "the edited plugins: they would change stored data, and a start cannot ask for consent. Make "
             f"only the edits for this release, and reload the others once the game runs:{listed}"
         )
 
