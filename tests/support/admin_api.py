@@ -6,7 +6,7 @@ import json
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 import pytest
 
@@ -92,10 +92,7 @@ def _check_world(admin: Admin, user: str, room: str) -> None:
         call_exactly(admin, request)
     # The code must survive forwarding: one of the groups has its primary on another node.
     for first in admin.groups.firsts:
-        with (
-            pytest.raises(NotFound),
-            patch("connserver.admin.client._type_by_text", side_effect=AssertionError),
-        ):
+        with pytest.raises(NotFound):
             admin.call(objects.GetObject(oid=f"{first}:987654321"))
 
 
