@@ -247,10 +247,10 @@ def rows(*oids: int) -> list[dict[str, Any]]:
 def test_a_list_contains_all_groups(story: Story) -> None:
     asked = story.forwarded("object.list", kind="t", limit=10)
     assert (asked.group, asked.arguments) == (0, {"kind": "t", "limit": 10})
-    (asked,) = story.answer(asked, {"objects": rows(1, 2), "next": ""})  # type: ignore[assignment]
+    (asked,) = story.answer(asked, {"objects": rows(1, 2), "next": ""})
     assert (asked.group, asked.arguments["limit"]) == (1, 8)
-    (asked,) = story.answer(asked, {"objects": [], "next": ""})  # type: ignore[assignment]
-    (asked,) = story.answer(asked, {"objects": rows(3), "next": ""})  # type: ignore[assignment]
+    (asked,) = story.answer(asked, {"objects": [], "next": ""})
+    (asked,) = story.answer(asked, {"objects": rows(3), "next": ""})
     assert asked.group == 3
     assert story.answer(asked, {"objects": rows(4), "next": ""}) == [
         AdminAnswer(ORIGIN, {"objects": rows(1, 2, 3, 4), "next": ""}, "")
