@@ -38,7 +38,7 @@ from partition.loading.watch_assembly import declares_shared
 Findings: TypeAlias = Iterator[tuple[SourceLine, str]]
 """Each affected line, with what changes there and the edit."""
 
-ACCEPT: Final = "Plugin(…, edition=2027)"
+ACCEPT: Final = "Plugin(…, edition=2027), or in the plugin.toml of a C++ plugin"
 """How a plugin selects the safe rules in releases 0.8.0 and 0.9.0."""
 
 _is_named_like_ctx = re.compile(r"_*(c|ctx|context)?\Z").match

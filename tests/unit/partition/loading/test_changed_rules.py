@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 from textwrap import dedent
+from unittest.mock import patch
 
 import pytest
 
+from connserver import Plugin
 from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
@@ -260,3 +262,22 @@ def test_the_servers_own_code_needs_no_edit(tmp_path):
 def test_a_member_with_one_of_the_servers_names_is_refused(tmp_path, code, message):
     with pytest.raises(PluginLoadError, match=message):
         TestWorld([write(tmp_path, code)])
+
+
+def test_a_native_plugin_confirms_its_edits_in_its_manifest(tmp_path: Path) -> None:
+    def load(edition: str) -> None:
+        plugin = Plugin("game", "1")
+
+        @plugin.method("game.pay")
+        def pay(ctx, me, **fields):
+            return fields["caller"]
+
+        manifest = f'name = "game"\nversion = "1"\nlanguage = "c++"\nentry = "game.so"\n{edition}'
+        (tmp_path / "plugin.toml").write_text(manifest)
+        (tmp_path / "game.so").touch()
+        with patch("partition.native.load_library", return_value=plugin):
+            assemble([load_plugin(tmp_path)], levels={"game": OLDEST})
+
+    with pytest.raises(PluginLoadError, match=r"plugin\.toml of a C\+\+ plugin"):
+        load("")
+    load("edition = 2027")
