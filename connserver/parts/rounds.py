@@ -18,8 +18,6 @@ AWAY_TIMEOUT_S: Final = 15.0
 """A member who is disconnected for this long is no longer waited for, and cannot stay the host."""
 MAX_REMOVED: Final = 1000
 """The number of kicked members that a room remembers."""
-HOOKS: Final = ("on_join", "on_start", "on_lost", "on_back", "on_leave")
-"""The hooks that a subclass must pass on to `Rounds`."""
 
 
 class Rounds(RoomObject):
@@ -62,13 +60,6 @@ class Rounds(RoomObject):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        for hook in HOOKS:
-            code = getattr(vars(cls).get(hook), "__code__", None)
-            if code is not None and hook not in code.co_names:
-                arguments = "ctx" if hook == "on_start" else "ctx, member"
-                raise TypeError(
-                    f"{cls.__name__}.{hook} must call super().{hook}({arguments}), because of Rounds"
-                )
         if has_hook(cls, "on_watch"):
             # Defining `on_watch` in this class instead would open every subclass to spectators.
             on_watch = cls.on_watch if "on_watch" in vars(cls) else _inherited_on_watch(cls)

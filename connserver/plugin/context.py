@@ -199,7 +199,8 @@ class Context(ABC):
         """Run the guards that attached plugins have declared for `topic` (`@plugin.guard`) on a user object.
 
         Raises the `Refused` of the first guard that objects. Each guard receives those `arguments` that it
-        declares as parameters. Raises `WrongPartition` for a borrowed user.
+        declares as parameters. Raises `WrongPartition` for a borrowed user, and `ValueError` for a topic
+        that is neither built in nor guarded.
         """
 
     @abstractmethod

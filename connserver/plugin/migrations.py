@@ -96,15 +96,19 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
                 f"migrate: `renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not "
                 f"{name!r}. {advise_on_move(path)}"
             )
+    if both := sorted({*dropped} & renamed.keys()):
+        source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
+
+
+def report_chained_renames(renamed: Mapping[str, str], source: SourceLine) -> None:
+    """Report a value that would be renamed twice."""
     paths = list(renamed)
     for position, (path, name) in enumerate(renamed.items()):
         if (target := _sibling(path, name)) in paths[position + 1 :]:
-            source.warn(
+            source.report(
                 f"migrate: `renamed` applies in order, so the value of {path!r} moves on to "
                 f"{renamed[target]!r}; list {target!r} first, or for a swap only one of the two"
             )
-    if both := sorted({*dropped} & renamed.keys()):
-        source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
 
 
 def _up(

@@ -10,7 +10,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from textwrap import dedent
 from typing import Any, NoReturn
@@ -20,7 +20,7 @@ from connserver.errors import PluginLoadError, PluginWarning
 _LIBRARY_FOLDERS = tuple(
     f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts", "world")
 )
-_held: ContextVar[list[tuple[SourceLine, str]] | None] = ContextVar("held warnings", default=None)
+_held: ContextVar[Findings | None] = ContextVar("held findings", default=None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,18 +34,32 @@ class SourceLine:
         """Raise `PluginLoadError` with this location and the reason."""
         raise PluginLoadError(f"{self.file}:{self.line}: {reason}")
 
+    def report(self, reason: str) -> None:
+        """Like `refuse`, but let the loader go on, so that an author sees all mistakes at once."""
+        if (held := _held.get()) is None:
+            self.refuse(reason)
+        held.mistakes.append(f"{self.file}:{self.line}: {reason}")
+
     def warn(self, reason: str) -> None:
-        """Issue a `PluginWarning` with this location and the reason."""
+        """Issue a `PluginWarning`. It is only for what cannot give a wrong result."""
         if (held := _held.get()) is None:
             warnings.warn_explicit(f"{self.file}:{self.line}: {reason}", PluginWarning, self.file, self.line)
-        elif (self, reason) not in held:
-            held.append((self, reason))
+        elif (self, reason) not in held.warnings:
+            held.warnings.append((self, reason))
+
+
+@dataclass(slots=True)
+class Findings:
+    """The calls of `SourceLine.report` and `SourceLine.warn`."""
+
+    mistakes: list[str] = field(default_factory=list)
+    warnings: list[tuple[SourceLine, str]] = field(default_factory=list)
 
 
 @contextmanager
-def held_warnings() -> Iterator[list[tuple[SourceLine, str]]]:
-    """Collect this thread's calls of `SourceLine.warn` instead of issuing them."""
-    held: list[tuple[SourceLine, str]] = []
+def held_findings() -> Iterator[Findings]:
+    """Collect this thread's mistakes and warnings instead of issuing them."""
+    held = Findings()
     before = _held.set(held)
     try:
         yield held
@@ -89,22 +103,6 @@ def class_syntax(cls: type) -> tuple[str, ast.ClassDef] | None:
     except (OSError, TypeError, ValueError, SyntaxError):
         return None
     return (file, ast.increment_lineno(body, first - 1)) if file and isinstance(body, ast.ClassDef) else None
-
-
-def function_syntax(function: Callable[..., Any]) -> tuple[str, ast.FunctionDef] | None:
-    """Return the file and the syntax tree of a `def`, or None if its source cannot be found."""
-    code = function.__code__
-    try:
-        module = ast.parse("".join(inspect.findsource(code)[0]))
-    except (OSError, ValueError, SyntaxError):
-        return None
-    for node in ast.walk(module):
-        if not isinstance(node, ast.FunctionDef) or node.name != code.co_name:
-            continue
-        first_line = node.decorator_list[0].lineno if node.decorator_list else node.lineno
-        if first_line == code.co_firstlineno:
-            return code.co_filename, node
-    return None
 
 
 def source_of_attribute(cls: type, name: str) -> SourceLine | None:

@@ -245,10 +245,10 @@ def walk(type_: Type) -> Iterator[Type]:
 
 
 def unenforced(type_: Type) -> list[str]:
-    """Return a warning for each mark in a type that the server cannot enforce."""
+    """Return a sentence for each mark in a type that the server cannot enforce."""
     constraints = (each for node in walk(type_) if isinstance(node, Boundable) for each in node.constraints)
     ignored = dict.fromkeys(each.requirement for each in constraints if each.test is None)
-    return [f"{mark} is not enforced; check the value in the handler, or remove it" for mark in ignored]
+    return [f"{mark} is not enforced; remove it, and check the value in the handler" for mark in ignored]
 
 
 def has_constraints(type_: Type) -> bool:

@@ -26,7 +26,7 @@ class Constraint(Struct, frozen=True):
     """A condition on the values of some `classes`. It has no `test` if the server cannot enforce it."""
 
     requirement: str
-    """What follows "must" in an error. Without a `test`, it names the ignored mark for a warning instead."""
+    """What follows "must" in an error. Without a `test`, it names the ignored mark instead."""
     test: Callable[[Any], Any] | None = None
     classes: tuple[type, ...] = (object,)
     limits_length: bool = False

@@ -9,11 +9,9 @@ Invariant: the previous release accepts every advised edit, so it can be made be
 
 from __future__ import annotations
 
-import ast
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -23,8 +21,7 @@ from connserver.plugin.context import Context
 from connserver.plugin.migrations import DeclaredMigration, builtin_of
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import HOOKS, declaration_of
-from connserver.plugin.source_lines import SourceLine, function_syntax, source_of, source_of_attribute
-from connserver.plugin.verdicts import is_predicate
+from connserver.plugin.source_lines import SourceLine, source_of, source_of_attribute
 from connserver.protocol.annotations import Primitive, has_constraints, read_annotation
 from connserver.protocol.introspection import parameters_of
 from partition.declared.plugin_table import PluginTable
@@ -32,7 +29,6 @@ from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import Method, is_server_code
 from partition.loading.callers import CALLER, client_entry_points
 from partition.loading.object_methods import declared_object_methods
-from partition.loading.open_checks import access_checks, returned_values
 from partition.loading.watch_assembly import declares_shared
 
 Findings: TypeAlias = Iterator[tuple[SourceLine, str]]
@@ -169,20 +165,6 @@ def _watched_users(plugin: Plugin, table: PluginTable) -> Findings:
         yield source_of(hook), f"on_watch now lets other players see a user's shared fields; {edit}"
 
 
-def _check_results(plugin: Plugin, table: PluginTable) -> Findings:
-    checks = (check for check in access_checks(plugin) if not is_predicate(check))
-    for function in chain.from_iterable(map(_game_layers, checks)):
-        edit = "return None or True to allow, and raise Refused to refuse"
-        text = f"{function.__name__} now keeps a player out unless it returns None or True; {edit}"
-        if (syntax := function_syntax(function)) is None:
-            yield SourceLine(file=function.__code__.co_filename, line=function.__code__.co_firstlineno), text
-            continue
-        file, definition = syntax
-        for line, value in returned_values(definition):
-            if not _is_verdict(value):
-                yield SourceLine(file=file, line=line), text
-
-
 def _game_layers(function: Any) -> Iterator[FunctionType]:
     """Yield a handler and the game's decorators around it, each of which can replace its result."""
     while function is not None:
@@ -191,16 +173,6 @@ def _game_layers(function: Any) -> Iterator[FunctionType]:
         if inspect.isfunction(function) and not module.startswith(("connserver.", "partition.")):
             yield function
         function = getattr(function, "__wrapped__", None)
-
-
-def _is_verdict(value: ast.expr | None) -> bool:
-    """Whether an expression evidently gives None or a Boolean."""
-    match value:
-        case None | ast.Constant(value=None | bool()) | ast.Compare() | ast.UnaryOp(op=ast.Not()):
-            return True
-        case ast.BoolOp(values=values):
-            return all(map(_is_verdict, values))
-    return False
 
 
 def _private_rooms(plugin: Plugin, table: PluginTable) -> Findings:
@@ -257,7 +229,6 @@ CHANGES: Final = (
     Change(FeatureLevel.RETRIES, _object_methods),
     Change(FeatureLevel.SAFE_RULES, _callers, is_acceptable=True),
     Change(FeatureLevel.SAFE_RULES, _watched_users, is_acceptable=True),
-    Change(FeatureLevel.SAFE_RULES, _check_results, is_acceptable=True),
     Change(FeatureLevel.SAFE_RULES, _private_rooms, is_acceptable=True),
     Change(FeatureLevel.SAFE_RULES, _repeating_timers, is_acceptable=True),
     Change(FeatureLevel.SAFE_RULES, _webhook_keys, is_acceptable=True),

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ast
 from collections import deque
-from collections.abc import Container
 from datetime import tzinfo
 from inspect import isclass, isroutine
 from logging import Logger, LoggerAdapter
@@ -28,8 +27,8 @@ _MUTATORS: Final = frozenset({
 })  # fmt: skip
 
 
-def check_attribute(kind: KindDeclaration, owner: type, name: str, value: object, *, is_test: bool) -> None:
-    """Refuse or warn about an attribute without an annotation, which `owner` gives to a kind."""
+def check_attribute(kind: KindDeclaration, owner: type, name: str, value: object) -> None:
+    """Report an attribute without an annotation, which `owner` gives to a kind."""
     if name.isupper() or name.endswith("__") or _is_ours(owner) or not _is_mutable(value):
         return
     if name in ("_abc_impl", "_visible_fields"):
@@ -38,27 +37,21 @@ def check_attribute(kind: KindDeclaration, owner: type, name: str, value: object
     # Private attributes, and those of base classes that are no objects, are often lookup tables.
     has_items = isinstance(value, _CONTAINERS) and bool(value)
     is_table = has_items and (is_private or not issubclass(owner, Object))
-    if is_table and not _is_changed(kind.cls, name, _MUTATORS):
+    if is_table and not _is_changed(kind.cls, name):
         return
     if isinstance(value, _CONTAINERS) and not is_private:
         default = _suggested_default(value)
-        is_refused = not is_table
         problem = (
             f"kind {kind.name}, field {name!r}: its type is missing; write {name}: {type_of_default(value)} "
             f"= {default}, or {name.upper()} if it never changes: all objects would share the same value"
         )
     else:
-        # Clusters have loaded such games, so only a test fails, and only if the fault is certain.
-        is_refused = is_test and not is_private and _is_changed(kind.cls, name)
         problem = (
             f"kind {kind.name}: all its objects share the one {type(value).__name__} in {name!r}, which is "
             "neither stored nor rolled back; keep state in annotated fields, and build live objects from "
             f"them in a @functools.cached_property, or write {name.upper()} if sharing is intended"
         )
-    source = source_of_attribute(owner, name) or kind.source
-    if is_refused:
-        source.refuse(problem)
-    source.warn(problem)
+    (source_of_attribute(owner, name) or kind.source).report(problem)
 
 
 def _suggested_default(container: object) -> str:
@@ -84,15 +77,15 @@ def _is_mutable(value: object) -> bool:
     return cls.__hash__ in (None, object.__hash__)  # by convention, only immutable types hash their value
 
 
-def _is_changed(cls: type, name: str, mutators: Container[str] = ()) -> bool:
-    """Whether a class assigns to a part of `self.NAME`, or calls one of these methods on it."""
+def _is_changed(cls: type, name: str) -> bool:
+    """Whether a class assigns to a part of `self.NAME`, or calls a method that changes it."""
     for base in cls.__mro__:
         syntax = None if _is_ours(base) else class_syntax(base)
         if syntax is None:
             continue
         for node in ast.walk(syntax[1]):
             if isinstance(node, ast.Attribute | ast.Subscript):
-                is_change = not isinstance(node.ctx, ast.Load) or getattr(node, "attr", "") in mutators
+                is_change = not isinstance(node.ctx, ast.Load) or getattr(node, "attr", "") in _MUTATORS
                 if is_change and f"{ast.unparse(node.value)}.".startswith((f"self.{name}.", f"self.{name}[")):
                     return True
     return False

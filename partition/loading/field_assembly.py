@@ -28,7 +28,7 @@ from partition.objects.schema.kinds import REQUIRED, Field
 from partition.objects.tracking.watched_maps import normalized
 
 
-def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str], None]) -> Field:
+def compile_field(name: str, annotation: Any, default: Any, report: Callable[[str], None]) -> Field:
     """Return a stored field without markers. Raises TypeError, with advice."""
     type_ = read_annotation(annotation)
     if any(isinstance(each, Unknown) for each in walk(type_)):
@@ -44,10 +44,10 @@ def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str]
         mixes_booleans=_mixes_booleans(type_),
         declared=type_,
     )
-    for warning in unenforced(type_):
-        warn(warning)
+    for problem in unenforced(type_):
+        report(problem)
     if _has_own_bounds(type_):
-        warn("Bounds has no effect on fields; write msgspec.Meta(ge=…, max_length=…) to enforce limits")
+        report("Bounds has no effect on fields; write msgspec.Meta(ge=…, max_length=…) to enforce limits")
     if default is REQUIRED:
         return field
     if is_pydantic_field(default):

@@ -1,16 +1,14 @@
-"""Runs the functions of a world's generated maps at load, and warns if one is not deterministic."""
+"""Runs the functions of a world's generated maps at load, and refuses one that is not deterministic."""
 
 from __future__ import annotations
 
 import ctypes
-import warnings
 from contextlib import suppress
 from threading import Thread
 from typing import Final
 
 from connserver.plugin.source_lines import source_of
 from connserver.world.declarations import WorldDeclaration
-from connserver.world.maps import MapWarning
 from connserver.world.maps.contents import Contents
 from connserver.world.maps.determinism import find_randomness
 
@@ -18,13 +16,13 @@ TIME_LIMIT_S: Final = 2.0
 """A function that fails or is too slow is reported when a player needs its chunk."""
 
 
-def warn_of_randomness(world: WorldDeclaration) -> None:
-    """Issue a `MapWarning` for each such map."""
+def report_randomness(world: WorldDeclaration) -> None:
+    """Report each such map."""
     for name, tiles in world.named_maps.items():
         if tiles.contents.generate is not None and (problem := _probe(tiles.contents)):
-            source = source_of(tiles.contents.generate)
-            text = f"{source.file}:{source.line}: the function of the map {name} is not deterministic"
-            warnings.warn_explicit(f"{text}: {problem}", MapWarning, source.file, source.line)
+            source_of(tiles.contents.generate).report(
+                f"the function of the map {name} is not deterministic: {problem}"
+            )
 
 
 def _probe(contents: Contents) -> str:

@@ -67,8 +67,14 @@ def _check_target(declared: HttpDeclaration, cls: type[Object] | None, table: Pl
     source = declared.source
     if cls is None and (declared.on is not None or declared.create):
         source.refuse(f"{name}: `on` and `create` apply to `me`; add this parameter: (ctx, me, request)")
-    if declared.verify is not None and cls is not None and declared.on is None:
+    needs_token = cls is not None and declared.on is None
+    if declared.verify is not None and needs_token:
         source.refuse(f"{name}: without `on`, a token authenticates this route; add `on`, or remove `verify`")
+    if declared.key is not None and declared.verify is None and not needs_token:
+        source.report(
+            f"{name}: anybody could send this route a payment; check its signature in `verify`, as in "
+            'verify=lambda request: request.verify_hmac(secret("PAY_SECRET"), "X-Signature")'
+        )
     if declared.on == "":
         source.refuse(f"{name}: `on` is empty; give the name of the object")
     if cls is not None and issubclass(cls, RoomObject):

@@ -1,4 +1,4 @@
-"""Warns of declarations that load, but can never have the effect that their author expects."""
+"""Refuses declarations that can never have the effect that their author expects."""
 
 from __future__ import annotations
 
@@ -32,20 +32,21 @@ REMEDIES: Final = {
     "on_start": _AT_CREATION,
     "on_delete": _AT_DELETION,
     "on_end": _AT_DELETION,
+    "__post_init__": "a kind is no dataclass, so use defaults, or pass the values when you create the object",
     "think": "run it with ctx.timer(…).set(self.think, every_s=…)",
 }
 """By the name of a hook, what works in a class that lacks it."""
 
 
-def warn_of_idle_declarations(plugin: Plugin, table: PluginTable) -> None:
+def report_idle_declarations(plugin: Plugin, table: PluginTable) -> None:
     """Check a plugin's kinds in a table that has all methods and its kind of users."""
     for kind in plugin.kinds:
         _check_hooks(kind, plugin)
         if kind.unique and _is_spread(kind.cls, table):
-            kind.source.warn(
+            kind.source.report(
                 f"kind {kind.name}: `unique` holds only within a partition, and the server spreads these "
                 f"objects over all partitions, so several can have the same {kind.unique[0]!r}; claim each "
-                "value as a named object instead, as in docs/reference/objects.md#unique-values"
+                "value as a named object instead of `unique`, as in docs/reference/objects.md#unique-values"
             )
 
 
@@ -59,14 +60,14 @@ def _is_spread(cls: type[Object], table: PluginTable) -> bool:
 
 def _check_hooks(kind: KindDeclaration, plugin: Plugin) -> None:
     base = base_of(kind.cls)
-    if base not in (Object, RoomObject):
-        return  # entities and states refuse every hook that they lack
     for name, remedy in REMEDIES.items():
+        if base not in (Object, RoomObject) and name != "__post_init__":
+            continue  # entities and states refuse every hook that they lack
         function = getattr(kind.cls, name, None)
         if not inspect.isfunction(function) or hasattr(base, name) or declaration_of(kind.cls, name):
             continue
         if not _is_used(name, function, plugin):
-            source_of(function).warn(f"kind {kind.name}: the server never calls {name}; {remedy}")
+            source_of(function).report(f"kind {kind.name}: the server never calls {name}; {remedy}")
 
 
 def _is_used(name: str, function: Callable[..., Any], plugin: Plugin) -> bool:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from inspect import get_annotations
 from typing import Any, Final
 
 from connserver.plugin.declarations import KindDeclaration
@@ -49,11 +50,13 @@ def marked_default(declared: KindDeclaration, plugin: Plugin, name: str, annotat
         source.refuse(f"{label} cannot be `{word}` as in {base.__name__}: {obstacle}; rename the field")
     if isinstance(marker, Sensitive):
         return Sensitive(default)
-    effect = "clients receive it" if isinstance(marker, Shared) else "a failover can set it back"
-    source.warn(
-        f"{label} inherits `{word}` from {base.__name__}, so {effect}; to confirm that, "
-        f"repeat {word}(…) with its options around the new default"
-    )
+    if any(name in get_annotations(owner) for owner, value in assigned if value is default):
+        # Anywhere else, such a line declares a field that is private and stored.
+        effect = "clients receive it" if isinstance(marker, Shared) else "a failover can set it back"
+        source.report(
+            f"{label} inherits `{word}` from {base.__name__}, so {effect}; remove its annotation to change "
+            "only the default, or rename the field"
+        )
     if isinstance(marker, Shared):
         return replace(marker, default=default, is_inherited=True)
     return Transient(default)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
-from connserver.errors import PluginLoadError
 from connserver.plugin.declarations import (
     HookDeclaration,
     InternalDeclaration,
@@ -15,6 +14,7 @@ from connserver.plugin.declarations import (
     PeriodicDeclaration,
 )
 from connserver.plugin.http import HttpDeclaration
+from connserver.plugin.migrations import DeclaredMigration, report_chained_renames
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import DECLARED, RoomObject, RoomTick
@@ -25,28 +25,31 @@ from connserver.world import Avatar, Entity
 from partition.declared.plugin_table import PluginTable
 from partition.loading.class_attributes import check_attribute
 from partition.loading.class_methods import base_of
+from partition.loading.hidden_hooks import report_hidden_hooks
+from partition.loading.undeployed_files import report_undeployed_files, report_unimported_files
 
 Callback: TypeAlias = (
     MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration
 )
 
-BUILT_IN_TOPICS: Final = ("speech", "contact", "expiry", "ranked")
-"""The topics that games name whether or not they use a part that guards them."""
 
-
-def find_mistakes(plugin: Plugin, *, is_test: bool) -> Iterator[str]:
-    """Yield each mistake for which a plugin is refused, with its file and line, and warn of the others."""
+def report_mistakes(plugin: Plugin) -> None:
+    """Report each mistake for which a plugin is refused."""
+    if plugin.package is not None:
+        report_undeployed_files(plugin.package)
+        report_unimported_files(plugin.package)
     for kind in plugin.kinds:
+        report_hidden_hooks(kind)
         annotated = {name for base in kind.cls.__mro__ for name in inspect.get_annotations(base)}
         for owner, name, value in _attributes(kind.cls):
-            try:
-                _check_hook_name(kind, owner, name, value)
-                if inspect.isfunction(value):
-                    _check_method(kind, name, value)
-                elif name not in annotated:
-                    check_attribute(kind, owner, name, value, is_test=is_test)
-            except PluginLoadError as mistake:
-                yield str(mistake)
+            _check_hook_name(kind, owner, name, value)
+            if inspect.isfunction(value):
+                _check_method(kind, name, value)
+            elif name not in annotated:
+                check_attribute(kind, owner, name, value)
+    for migration in plugin.migrations:
+        if isinstance(migration.function, DeclaredMigration) and not migration.down:
+            report_chained_renames(migration.function.moved, migration.source)
     for function in (*plugin.user_callbacks, *(migration.function for migration in plugin.migrations)):
         _warn_if_suspending(function)
     callbacks: list[Callback] = [
@@ -63,22 +66,18 @@ def find_mistakes(plugin: Plugin, *, is_test: bool) -> Iterator[str]:
     for callback in (*callbacks, *plugin.presences, *plugin.logins, *plugin.profiles, *plugin.deletions):
         _warn_if_suspending(callback.function)
         if next(iter(parameters_of(callback.function)), "") == "self":
-            yield (
-                f"{callback.source.file}:{callback.source.line}: "
+            callback.source.report(
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; move it "
                 "out, as (ctx, me, …), or write @method(…) if clients may call it, @every(…) in a room, or "
                 "nothing for timers and calls"
             )
 
 
-def warn_of_missing_guards(table: PluginTable) -> None:
-    """Warn of a `guard=` that stops nobody. It is no error, because an optional plugin may have the guard."""
+def report_missing_guards(table: PluginTable) -> None:
+    """Report each `guard=` that would stop nobody."""
     for method in table.client_methods():
-        if method.guard and method.guard not in (*table.guards, *BUILT_IN_TOPICS):
-            method.source.warn(
-                f"{method.name}: no attached plugin has a guard for {method.guard!r}, so nobody is refused; "
-                f"declare one with @plugin.guard({method.guard!r}), or correct the topic"
-            )
+        if method.guard and (problem := table.missing_guard(method.guard)):
+            method.source.report(f"{method.name}: {problem}")
 
 
 def _check_hook_name(kind: KindDeclaration, owner: type, name: str, value: object) -> None:
@@ -88,7 +87,7 @@ def _check_hook_name(kind: KindDeclaration, owner: type, name: str, value: objec
     is_rooms_field = base is RoomObject and not callable(getattr(kind.cls, name))
     if is_rooms_field or declaration_of(kind.cls, name):
         source = source_of(value) if inspect.isfunction(value) else source_of_attribute(owner, name)
-        (source or kind.source).refuse(
+        (source or kind.source).report(
             f"kind {kind.name}: the server calls {name}, so it cannot be a field, or have @method or @every; "
             "rename it"
         )
@@ -97,14 +96,9 @@ def _check_hook_name(kind: KindDeclaration, owner: type, name: str, value: objec
 def _check_method(kind: KindDeclaration, name: str, function: Callable[..., Any]) -> None:
     declared = getattr(function, DECLARED, None)
     if isinstance(declared, RoomTick) and not issubclass(kind.cls, RoomObject | Entity):
-        source_of(function).refuse(
+        source_of(function).report(
             f"kind {kind.name}: @every is for rooms, so nothing calls {name}; write a function outside of "
             "the class, with @plugin.every"
-        )
-    if name == "__post_init__":
-        source_of(function).warn(
-            f"kind {kind.name} is no dataclass, so nothing calls __post_init__; use defaults, or pass the "
-            "values when you create the object"
         )
     if inner := suspending_function(function):
         is_handler = name == "think" or name.startswith("on_") or declaration_of(kind.cls, name)
@@ -114,7 +108,7 @@ def _check_method(kind: KindDeclaration, name: str, function: Callable[..., Any]
 
 
 def _warn_if_suspending(handler: Callable[..., Any]) -> None:
-    """Warn, but do not refuse: a decorator may run the function to its end."""
+    """Only warn, because a decorator may run the function to its end. Otherwise every call fails."""
     if inner := suspending_function(handler):
         problem, remedy = ("is `async def`", ASYNC_REMEDY) if is_async(inner) else ("yields", "use `return`")
         name = getattr(inner, "__name__", "a handler")

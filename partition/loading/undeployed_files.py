@@ -1,13 +1,15 @@
-"""Warns about code that works in a game's directory, but not with the copy of the plugin that a node runs."""
+"""Finds code that works in a game's directory, but not with the copy of the plugin that a node runs."""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from importlib.util import decode_source
 from pathlib import Path, PurePath
+from types import ModuleType
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.imports.names import is_installed
@@ -20,45 +22,58 @@ _DECLARATION = re.compile(r"^@(plugin|world)\.\w+", re.MULTILINE)
 _JOINED_PATH = re.compile(r"""(?:/ |with_name\(|joinpath\()["']([\w./-]{1,200})["']""")
 
 
-def warn_about_undeployed_files(package: PluginPackage) -> None:
-    """Check the modules that a plugin has imported."""
+def imported_sources(package: PluginPackage) -> Iterator[tuple[ModuleType, str, str]]:
+    """Yield each module that a plugin has imported, with its file and its text."""
     for module in list(package.modules.values()):
-        file = Path(getattr(module, "__file__", None) or "")
-        if file.suffix == ".py":
-            for number, line in enumerate(file.read_text("utf-8", "replace").split("\n"), 1):
-                for problem in _problems(line.partition("#")[0], package):
-                    SourceLine(file=str(file), line=number).warn(problem)
-                if package.folder.name in line:
-                    _check_import(line, SourceLine(file=str(file), line=number), package)
+        file = getattr(module, "__file__", None) or ""
+        if file.endswith(".py") and Path(file).is_file():  # a test can have deleted it since
+            yield module, file, decode_source(Path(file).read_bytes())
 
 
-def warn_about_unimported_files(package: PluginPackage) -> None:
+def report_undeployed_files(package: PluginPackage) -> None:
+    """Check the modules that a plugin has imported."""
+    for _, file, text in imported_sources(package):
+        for number, line in enumerate(text.split("\n"), 1):
+            _check_paths(line.partition("#")[0], SourceLine(file=file, line=number), package)
+            if package.folder.name in line:
+                _check_import(line, SourceLine(file=file, line=number), package)
+
+
+def report_unimported_files(package: PluginPackage) -> None:
     """Report the files that declare handlers or kinds, but that nothing has imported."""
-    imported = {getattr(module, "__file__", None) for module in package.modules.values()}
+    imported = {file: text for _, file, text in imported_sources(package)}
     with suppress(PluginLoadError, OSError):  # packing reports those
         for file in files_of(package.folder):
             if file.suffix != ".py" or str(file) in imported:
                 continue
             text = file.read_text("utf-8", "replace")
-            if (declaration := _DECLARATION.search(text)) and "Plugin(" not in text:
-                SourceLine(file=str(file), line=text.count("\n", 0, declaration.start()) + 1).warn(
+            declaration = _DECLARATION.search(text)
+            if declaration and "Plugin(" not in text and not _is_optional(file, imported.values()):
+                SourceLine(file=str(file), line=text.count("\n", 0, declaration.start()) + 1).report(
                     f"{declaration[0]} has no effect, because this file is not imported while the plugin "
-                    "loads; import it in the plugin's entry"
+                    "loads; import it in the plugin's entry, or move it out of the plugin"
                 )
 
 
-def _problems(line: str, package: PluginPackage) -> Iterator[str]:
-    folder = package.folder
+def _is_optional(file: Path, texts: Iterable[str]) -> bool:
+    """Whether a module is imported under a condition, such as `if is_dev():`."""
+    statement = re.compile(rf"^\s+(from|import) .*\b{re.escape(file.stem)}\b", re.MULTILINE)
+    return any(map(statement.search, texts))
+
+
+def _check_paths(line: str, source: SourceLine, package: PluginPackage) -> None:
     if "/" in line or "Path(" in line:
         for function, path in _PATH_ARGUMENT.findall(line):
             if _leads_into_plugin(path, function, package):
-                yield (
+                source.report(
                     f"{path!r} is relative to the working directory, so it is not the deployed file and can "
                     "differ between nodes; build the path from Path(__file__).parent"
                 )
     for path in _JOINED_PATH.findall(line):
-        if not is_packed(PurePath(path)) and (folder / path).is_file():
-            yield f"{path!r} is not deployed, because it is hidden or outside the plugin; move or rename it"
+        if not is_packed(PurePath(path)) and (package.folder / path).is_file():
+            source.warn(  # a node lacks the file, so reading it fails there
+                f"{path!r} is not deployed, because it is hidden or outside the plugin; move or rename it"
+            )
 
 
 def _leads_into_plugin(path: str, function: str, package: PluginPackage) -> bool:
@@ -82,5 +97,6 @@ def _check_import(line: str, source: SourceLine, package: PluginPackage) -> None
         probe = "import importlib.util, sys; sys.exit(not importlib.util.find_spec(sys.argv[1]))"
         is_certain = not statement[1] and "sys.path" not in Path(source.file).read_text("utf-8", "replace")
         if is_certain and subprocess.run([sys.executable, "-P", "-c", probe, name], check=False).returncode:
-            source.refuse(problem)
-        source.warn(problem)
+            source.report(problem)
+        else:
+            source.warn(problem)  # at worst, the import fails on a node

@@ -27,7 +27,7 @@ def choose_user_kind(table: PluginTable, plugins: Sequence[Plugin]) -> None:
         if cls is None and _can_be_user(expected, table):
             cls = expected  # only a part's callback, such as `deliver`, names the class
         elif not issubclass(cls or Object, expected):
-            source_of(callback).warn(
+            source_of(callback).report(
                 f"this function receives a user object, which is no {expected.__name__}; declare the kind "
                 "of users with @plugin.kind(…, user=True), and annotate `me` with its class"
             )

@@ -82,9 +82,7 @@ class Deployment:
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))
-            self.table = assemble(
-                self._plugins, self._rolled_back, is_test=True, earlier_sources=self._earlier_sources
-            )
+            self.table = assemble(self._plugins, self._rolled_back, earlier_sources=self._earlier_sources)
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()

@@ -67,8 +67,9 @@ def test_payments_and_password_hashes_are_recognized(release: Release, tmp_path:
             wait_for("the payment", pay)
         assert cluster.down() == 0
         cluster.environment = {}
-        # The webhook's key now lasts forever, which the owner has to confirm.
-        (tmp_path / "main.py").write_text(PLUGIN.replace('"1.0"', '"1.0", edition=2027'))
+        # The webhook now needs `verify`, and its key lasts forever, which the owner has to confirm.
+        edited = PLUGIN.replace('"1.0"', '"1.0", edition=2027').replace("key=", "verify=lambda _: True, key=")
+        (tmp_path / "main.py").write_text(edited)
         cluster.up()
         commands = (("user", "history", USER), ("undo", "--user", USER, "--since", "1h", "--yes"))
         history, undo = run_commands([*cluster.command[4:], *command] for command in commands)

@@ -14,7 +14,9 @@ from tests.support.restored_game import BACKUPS, PLAYERS, PLUGIN, Game
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 WEBHOOK = """
-@plugin.http("POST", "/pay", on=lambda sent: sent.json()["to"], key=lambda sent: sent.json()["id"])
+@plugin.http(
+    "POST", "/pay", verify=bool, on=lambda sent: sent.json()["to"], key=lambda sent: sent.json()["id"]
+)
 def pay(ctx, me: Player, request):
     me.gold += 100
 """

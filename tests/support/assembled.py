@@ -15,7 +15,7 @@ from partition.testing import TestWorld, deployment
 
 @lru_cache(maxsize=64)
 def _table_of(*plugins: Plugin) -> PluginTable:
-    return assemble(plugins, is_test=True)
+    return assemble(plugins)
 
 
 def assembled_world(plugins: list[Plugin], *positional: Any, **named: Any) -> TestWorld:

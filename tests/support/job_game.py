@@ -98,11 +98,11 @@ def job_game(service: Any, *, text_type: type = str, **options: Any) -> Plugin:
     def deleted(ctx: Context, user: str) -> None:
         ctx.background(work, text=f"deleted {user}")
 
-    @plugin.http("POST", "/pay", on="ann", key=lambda request: "payment-1")
+    @plugin.http("POST", "/pay", on="ann", verify=lambda _: True, key=lambda request: "payment-1")
     def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply:
         return start(ctx, me)
 
-    @plugin.http("POST", "/plain", key=lambda request: "request-1")
+    @plugin.http("POST", "/plain", verify=lambda _: True, key=lambda request: "request-1")
     def plain(ctx: Context, request: HttpRequest) -> Reply:
         return ctx.background(work)
 

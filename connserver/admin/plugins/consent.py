@@ -5,12 +5,12 @@ A deletion needs `yes`, and harm needs `allow_harm`. Either accepts the reset of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.errors import ADMITS_BY_DEFAULT, ClusterError
+from connserver.errors import ClusterError
 from connserver.plugin.impacts import ROLLBACK_ADVICE
 from connserver.plugin.reset_fields import ResetField
 
@@ -50,8 +50,7 @@ class Harm(AdminRecord):
 class Risks:
     """What an operator must know before the first group switches.
 
-    `doubts` are invisible values and the like, and `open_checks` are access checks that fall through. Only
-    somebody at a terminal is asked about these.
+    `doubts` are invisible values and the like. Only somebody at a terminal is asked about these.
     """
 
     deletes: Sequence[str] = ()
@@ -60,7 +59,6 @@ class Risks:
     client_breaks: Sequence[str] = ()
     doubts: Sequence[str] = ()
     is_rollback: bool = False
-    open_checks: Sequence[str] = ()
 
     def missing_flags(self, *, yes: bool = False, allow_harm: bool = False) -> list[str]:
         """Return the flags that the change needs besides these."""
@@ -89,11 +87,6 @@ class Risks:
 
 Approve: TypeAlias = Callable[[Risks], None]
 """Consents to all of the risks by returning, or cancels the change by raising."""
-
-
-def open_checks_in(warnings: Iterable[str]) -> list[str]:
-    """Return the warnings about access checks that fall through."""
-    return [text for text in dict.fromkeys(warnings) if ADMITS_BY_DEFAULT in text]
 
 
 def require_consent(risks: Risks, *, yes: bool = False, allow_harm: bool = False) -> None:

@@ -22,21 +22,19 @@ class Book(Object):
     pages: list[str] = []
 
 
-def signed(request: HttpRequest) -> dict[str, Any]:
+def verify(request: HttpRequest) -> None:
     request.verify_hmac(secret("TILL_SECRET"), "X-Signature")
-    body: dict[str, Any] = request.json()
-    return body
 
 
 def player(request: HttpRequest) -> str:
-    return str(signed(request)["player"])
+    return str(request.json()["player"])
 
 
 def payment(request: HttpRequest) -> str:
-    return str(signed(request)["id"])
+    return str(request.json()["id"])
 
 
-@plugin.http("POST", "/pay", on=player, key=payment, create=True)
+@plugin.http("POST", "/pay", verify=verify, on=player, key=payment, create=True)
 def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply:
     coins = request.json()["coins"]
     me.coins += coins

@@ -26,7 +26,6 @@ from connserver.admin.host.rolling import try_status
 from connserver.admin.operations import ignore
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.plugins.check import ProviderUse, plugin_problem
-from connserver.admin.plugins.consent import open_checks_in
 from connserver.admin.plugins.plugin_secrets import list_secrets
 from connserver.config import is_one_machine
 from connserver.config.groups import current_group_count
@@ -65,9 +64,6 @@ class _ProductionCheck:
             if (note := check(self._config).note) in self._result.notes:
                 self._result.notes.remove(note)
                 self._add_fault(note)
-        for warning in open_checks_in(self._result.notes):
-            self._result.notes.remove(warning)
-            self._add_advice(warning)
         if (advice := limit_advice(self._config)) and advice not in self._result.notes:
             self._result.notes.append(advice)
         machines = len({node.host for node in self._config.nodes})

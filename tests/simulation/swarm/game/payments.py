@@ -30,7 +30,11 @@ Purchases(
 
 
 @plugin.http(
-    "POST", "/pay", on=lambda request: request.json()["user"], key=lambda request: request.json()["key"]
+    "POST",
+    "/pay",
+    on=lambda request: request.json()["user"],
+    verify=lambda _: True,
+    key=lambda request: request.json()["key"],
 )
 def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
     body = request.json()
@@ -47,9 +51,8 @@ def collect_tax(ctx: Context, me: Vault, payer: Player, key: str) -> None:
     transfer(payer, me, 0)
 
 
-def signed_key(request: HttpRequest) -> str:
+def verify(request: HttpRequest) -> None:
     request.verify_hmac("the provider's key", "Signature")
-    return request.json()["key"]
 
 
 def take_step(ctx: Context, holder: Player | Vault, order: dict[str, Any], step: str) -> None:
@@ -58,7 +61,13 @@ def take_step(ctx: Context, holder: Player | Vault, order: dict[str, Any], step:
     stamp(holder, f"{order['key']}.{step}")
 
 
-@plugin.http("POST", "/order", on=lambda request: request.json()["user"] or "unknown", key=signed_key)
+@plugin.http(
+    "POST",
+    "/order",
+    on=lambda request: request.json()["user"] or "unknown",
+    key=lambda request: request.json()["key"],
+    verify=verify,
+)
 def take_order(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
     order = request.json()
     take_step(ctx, me, order, "paid")

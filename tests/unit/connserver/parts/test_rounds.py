@@ -130,14 +130,6 @@ def test_a_failed_on_leave_does_not_leave_a_host_who_is_gone() -> None:
     assert ann.call("round.start", room=room)["status"] == 0
 
 
-def test_a_hook_that_does_not_call_super_is_refused() -> None:
-    with pytest.raises(TypeError, match=r"Duel.on_join must call super\(\).on_join\(ctx, member\)"):
-
-        class Duel(Rounds):
-            def on_join(self, ctx: Context, member: Member) -> None:
-                pass
-
-
 # --- the list of rooms ---
 
 

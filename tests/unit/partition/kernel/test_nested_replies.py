@@ -11,6 +11,7 @@ from connserver.plugin.http import HttpRequest, HttpResponse
 from connserver.world import Avatar, TileMap, World
 from partition.testing.client import Client
 from tests.support.assembled import assembled_world
+from tests.support.unreviewed import unreviewed
 
 PASSWORD = "correct horse"
 
@@ -74,13 +75,14 @@ def settle(ctx: Context, me: Player, result: Result) -> Result | Reply:
     return result
 
 
-@plugin.http("POST", "/pay", on=lambda request: "ann", key=lambda request: "order")
+@plugin.http("POST", "/pay", on=lambda request: "ann", verify=lambda _: True, key=lambda request: "order")
 def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply:
     return ctx.call(me.next, receive)
 
 
 @plugin.room("table")
 class Table(RoomObject):
+    @unreviewed
     def on_join(self, ctx: Context, player: Member, slowly: bool = False) -> Any:
         return ctx.background(measure, password=PASSWORD) if slowly else None
 

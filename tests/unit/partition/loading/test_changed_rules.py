@@ -49,34 +49,6 @@ SAFE_RULES = {
         ("caller:", "payer:"),
     ),
     "watched user": ("    def on_watch(self, ctx): ...  # here\n", ("on_watch", "_watch")),
-    "check": (
-        """
-        @plugin.gate
-        def gate(ctx):
-            if ctx.build < 3 or not ctx.user_name:
-                return False
-            if ctx.build > 9:
-                return "staff" in ctx.roles and not ctx.build % 2
-            return "welcome"  # here
-        """,
-        ('"welcome"', "True"),
-    ),
-    "decorated check": (
-        """
-        import functools
-        def logged(check):
-            @functools.wraps(check)
-            def run(self, ctx, member):
-                check(self, ctx, member)
-                return "ok"  # here
-            return run
-        @plugin.room("hall")
-        class Hall(RoomObject):
-            @logged
-            def on_join(self, ctx, member): ...
-        """,
-        ('"ok"', "None"),
-    ),
     "caller among fields": (
         """
         @plugin.method("game.tell")  # here

@@ -1,5 +1,6 @@
 """What a plugin declares takes effect, or is reported with its file and line."""
 
+import re
 import warnings
 from pathlib import Path
 from textwrap import dedent
@@ -14,10 +15,7 @@ from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin
 from tests.support.plugin_folders import plugin_folder
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore:.*(inherits `|is not `.*` as in|objects share the one)",
-    "ignore:.*(unless a decorator runs it|which is no Buyer)",
-)
+pytestmark = pytest.mark.filterwarnings("ignore:.*unless a decorator runs it")
 
 HEAD = """
 import functools, logging, re, typing
@@ -59,10 +57,10 @@ def test_a_new_default_keeps_the_marker_and_its_options(tmp_path: Path) -> None:
         hidden: int = shared(0)
     @plugin.room("blitz")
     class Blitz(Match):
-        seconds = 180  # warns
-        hands: dict[str, int] = {"ann": 1, "bob": 2}  # warns
+        seconds = 180
+        hands = {"ann": 1, "bob": 2}
         pin = "1234"
-        heat = 5  # warns
+        heat = 5
         hidden = sensitive(1)
     """
     fields = loaded(game(tmp_path, code)).kinds.by_name["blitz"].fields
@@ -105,13 +103,13 @@ def test_entities_inherit_who_sees_a_field(tmp_path: Path) -> None:
     assert "hp" in spy.kind.transients and "rank" in spy.kind.stored
 
 
-def test_mutable_class_attributes_load_with_a_warning_and_certain_faults_fail_tests(tmp_path: Path) -> None:
+def test_mutable_class_attributes_are_refused(tmp_path: Path) -> None:
     code = """
     @plugin.room("table")
     class Table(RoomObject):
-        board = Board()  # warns
-        _log = []  # warns
-        _seen = [0]  # warns
+        board = Board()
+        _log = []
+        _seen = [0]
         _costs = {"wall": 1}
         BOOK = Board()
         book: typing.ClassVar[Board] = Board()
@@ -123,10 +121,9 @@ def test_mutable_class_attributes_load_with_a_warning_and_certain_faults_fail_te
             self._seen.append(self._costs.get("wall"))
             self.board.moves += 1
     """
-    assert "cached_property" in loaded(game(tmp_path, code)).warnings[0]
-    with pytest.raises(PluginLoadError, match=r"main\.py:\d+: kind table: .* Board in 'board'"):
-        TestWorld([tmp_path])
-    TestWorld([game(tmp_path / "reading", code.replace("+= 1", "+ 1"))])
+    with pytest.raises(PluginLoadError, match="cached_property") as refusal:
+        TestWorld([game(tmp_path, code)])
+    assert re.findall(r"share the one \w+ in '(\w+)'", str(refusal.value)) == ["board", "_log", "_seen"]
 
 
 @pytest.mark.parametrize("hook", ["on_join(self, ctx, member)", "on_create(self, ctx)"])
@@ -186,7 +183,8 @@ def test_the_callback_of_a_shop_names_the_user_kind(tmp_path: Path) -> None:
     Purchases(plugin, "shop", verify=lambda receipt, player: {"id": receipt}, deliver=deliver)
     """
     assert loaded(game(tmp_path / "a", code)).user_kind == "buyer"
-    loaded(game(tmp_path / "b", PLAYER + dedent(code).replace("purchase): ...", "purchase): ...  # warns")))
+    with pytest.raises(PluginLoadError, match="a user object, which is no Buyer"):
+        loaded(game(tmp_path / "b", PLAYER + dedent(code)))
 
 
 def test_internal_methods_with_one_function_name_can_be_named(tmp_path: Path) -> None:

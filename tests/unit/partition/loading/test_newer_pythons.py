@@ -64,6 +64,18 @@ def test_a_recursive_alias_is_refused(alias: str, use: str, tmp_path: Path) -> N
 
 
 @needs(14)
+def test_a_check_can_name_a_type_that_is_never_imported(tmp_path: Path) -> None:
+    code = """
+def verify(request: HttpRequest) -> bool:
+    return request.body == b"real"
+@plugin.http("POST", "/news", verify=verify)
+def news(ctx, request): ...
+"""
+    world = TestWorld([plugin_with(code, tmp_path)])
+    assert [world.http("POST", "/news", body=body).status for body in (b"real", b"fake")] == [204, 403]
+
+
+@needs(14)
 def test_a_room_can_name_a_type_that_is_defined_later(tmp_path: Path) -> None:
     code = """
 @plugin.room("table")

@@ -19,7 +19,7 @@ plugin = Plugin("stage", version="1")
 acts: dict[str, Any] = {}
 
 
-@plugin.kind("player", unique=["nick"])
+@plugin.kind("player")
 class Player(Object):
     gold: int = 0
     nick: str | None = None

@@ -37,14 +37,14 @@ from tests.support.plugin_folders import plugin_folder
 
 OID = 1 << 20
 PET = "@plugin.kind('pet')\nclass Pet(Object):\n    gold: int = 0\n"
-LENIENT = PET + "plugin.gate(lambda ctx: 'welcome')\n"
+LENIENT = PET + "@plugin.internal\ndef feed(ctx, me: Pet, mate: Pet | None): ...\n"
 TITLES = """
 @plugin.kind("pet", schema=2)
 class Pet(Object):
     title: str = ""
 plugin.migrate(Pet, to=2, converted={"title": str})
 """
-NEEDS_EDITS = r"main\.py:\d+: .*return None or True"
+NEEDS_EDITS = r"main\.py:\d+: .*let it cancel itself"
 
 
 class Group:
@@ -172,7 +172,7 @@ def test_code_that_the_last_release_would_run_differently_waits_for_the_finish(t
     with pytest.raises(PluginLoadError, match="upgrade --finish"):
         versions.prepare(plan, OLDEST)
     versions.switch(plan, versions.prepare(plan), group.store, group.objects)
-    assert group.start().current.table.gates
+    assert "pets.feed" in group.start().current.table.internals
 
 
 def test_a_deployment_finishes_the_upgrade_for_new_code_and_refuses_unedited_code(tmp_path):
@@ -182,7 +182,7 @@ def test_a_deployment_finishes_the_upgrade_for_new_code_and_refuses_unedited_cod
     assert (findings.level, findings.refusal) == (KNOWN, "")
     affected = Group(tmp_path / "affected", LENIENT)
     findings = affected.rehearse(affected.folder)
-    assert not findings.new_loads and "return None or True" in findings.refusal
+    assert not findings.new_loads and "let it cancel itself" in findings.refusal
     assert affected.rehearse().stored_refusals == [findings.refusal]
 
 
@@ -218,7 +218,7 @@ def test_a_check_that_a_plugin_ends_names_the_plugin(tmp_path):
 def test_a_restore_uses_a_directory_only_for_code_that_needs_edits(tmp_path):
     assert Group(tmp_path / "harmless", PET).try_start() == Findings()
     group = Group(tmp_path / "game", LENIENT)
-    assert "return None or True" in group.try_start().refusal
+    assert "let it cancel itself" in group.try_start().refusal
     group.edit(PET)
     assert "may only need a reload" in group.rehearse().stored_refusals[-1]
     assert group.try_start() == Findings(loaded_folders=[str(group.plugin)])

@@ -692,7 +692,7 @@ def test_sensitive_fields_stay_hidden_after_their_plugin_is_detached(world: Worl
 @pytest.mark.slow
 def test_neither_a_reload_nor_a_rollback_abandons_idempotency_keys(world: World, tmp_path: Path) -> None:
     def with_route(arguments: str) -> Path:
-        route = f"@plugin.http('POST', {arguments}, key=str)\ndef pay(ctx: Context, r: HttpRequest): ..."
+        route = f"@plugin.http('POST', {arguments}, verify=bool, key=str)\ndef pay(ctx, request): ..."
         code = f"{pets(1)}\nfrom connserver import HttpRequest\n{route}\n"
         return plugin_folder(tmp_path / "pets", "pets", code)
 

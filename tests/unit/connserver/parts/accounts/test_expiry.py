@@ -64,11 +64,11 @@ def test_a_guest_whose_only_payment_is_parked_is_kept(path: str) -> None:
 
         return read
 
-    @plugin.http("POST", "/pay", on=field("player"), key=field("order"))
+    @plugin.http("POST", "/pay", on=field("player"), verify=lambda _: True, key=field("order"))
     def pay(ctx: Context, me: Object, request: HttpRequest) -> None:
         raise Refused("unknown_product")
 
-    @plugin.http("POST", "/forward", key=field("order"))
+    @plugin.http("POST", "/forward", verify=lambda _: True, key=field("order"))
     def forward(ctx: Context, request: HttpRequest) -> None:
         ctx.call(ctx.objects.user(request.json()["player"]), credit)
 

@@ -30,9 +30,14 @@ def shop(routes: dict[str, str]) -> Plugin:
 
     for route, scope in routes.items():
         method, path = route.split()
-        plugin.http(method, path, on=lambda r: r.json()["to"], key=lambda r: r.json()["id"], key_scope=scope)(
-            pay
-        )
+        plugin.http(
+            method,
+            path,
+            on=lambda r: r.json()["to"],
+            verify=lambda _: True,
+            key=lambda r: r.json()["id"],
+            key_scope=scope,
+        )(pay)
 
     @plugin.method("shop.visit")
     def visit(ctx: Context, me: Player, whom: Ref[Object]) -> Reply:

@@ -12,7 +12,7 @@ from partition.testing import TestWorld
 SECRET = "between-us-and-the-provider"
 BODY = json.dumps({"player": "ghost", "id": "order-17", "card": "4242-4242"}).encode()
 SIGNATURE = hmac.digest(SECRET.encode(), BODY, "sha256").hex()
-SIGNED_PATHS = ["/on", "/key", "/header", "/handler"]
+SIGNED_PATHS = ["/on", "/header", "/handler"]
 
 
 def signed(request: HttpRequest) -> Any:
@@ -23,20 +23,19 @@ def signed(request: HttpRequest) -> Any:
 def shop() -> Plugin:
     plugin = Plugin("shop", "1")
 
-    @plugin.http("POST", "/on", on=lambda sent: signed(sent)["player"], key=lambda sent: sent.json()["id"])
-    def in_on(ctx: Context, me: Object, request: HttpRequest) -> None: ...
+    keyed = {"verify": lambda sent: bool(signed(sent)), "key": lambda sent: sent.json()["id"]}
 
-    @plugin.http("POST", "/key", on=lambda sent: sent.json()["player"], key=lambda sent: signed(sent)["id"])
-    def in_key(ctx: Context, me: Object, request: HttpRequest) -> None: ...
+    @plugin.http("POST", "/on", on=lambda sent: sent.json()["player"], **keyed)
+    def in_on(ctx: Context, me: Object, request: HttpRequest) -> None: ...
 
     @plugin.http("POST", "/header", on=lambda sent: signed(sent)["player"])
     def without_key(ctx: Context, me: Object, request: HttpRequest) -> None: ...
 
-    @plugin.http("POST", "/handler", key=lambda sent: sent.json()["id"])
+    @plugin.http("POST", "/handler", **keyed)
     def in_handler(ctx: Context, request: HttpRequest) -> Reply:
         return ctx.call(ctx.objects.user(signed(request)["player"]), credit)
 
-    @plugin.http("POST", "/open", on=lambda sent: sent.json()["player"], key=lambda sent: sent.json()["id"])
+    @plugin.http("POST", "/open", on=lambda sent: sent.json()["player"])
     def unverified(ctx: Context, me: Object, request: HttpRequest) -> None: ...
 
     @plugin.http("GET", "/lookup", on=lambda sent: signed(sent)["player"])

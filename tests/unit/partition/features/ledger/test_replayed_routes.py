@@ -25,7 +25,7 @@ def shop(routes: dict[str, str], *, has_keys: bool = True) -> list[Plugin]:
 
         pay.__name__ = pay.__qualname__ = path.strip("/")
         options = {"key": lambda request: "k", "key_scope": scope} if has_keys else {}
-        plugin.http("POST", path, on="ann", **options)(pay)
+        plugin.http("POST", path, on="ann", verify=lambda _: True, **options)(pay)
 
     for path, scope in routes.items():
         add_route(path, scope)
@@ -99,7 +99,9 @@ def test_an_amount_that_equals_a_short_secret_does_not_change_with_it() -> None:
     class Player(Object):
         gold: int = 0
 
-    @plugin.http("POST", "/pay", on="ann", key=lambda request: f"{secret('SHOP_ID')}-1")
+    @plugin.http(
+        "POST", "/pay", on="ann", verify=lambda _: True, key=lambda request: f"{secret('SHOP_ID')}-1"
+    )
     def pay(ctx: Context, me: Player, request: HttpRequest) -> None:
         me.gold += request.json()["gold"]
 

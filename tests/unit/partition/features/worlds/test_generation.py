@@ -10,9 +10,9 @@ from unittest.mock import patch
 import pytest
 
 from connserver import Context
+from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
 from connserver.world import Entity, TileMap
-from connserver.world.maps import MapWarning
 from partition.features.worlds.terrain import generation, generator_thread
 from partition.features.worlds.terrain.generation import Generation
 from partition.loading import generator_checks
@@ -348,11 +348,11 @@ def test_an_endless_loop_is_interrupted_and_its_chunk_is_tried_again(gate, monke
     ("number", "problem"),
     [(count(1).__next__, "in two different ways"), (lambda: int(random.random() < 0), "the module `random`")],
 )
-def test_a_generator_that_is_not_deterministic_is_reported_at_load(number, problem):
+def test_a_generator_that_is_not_deterministic_is_refused(number, problem):
     def make(chunk):
         chunk.set_tile("ground", chunk.left, 0, number())
 
-    with pytest.warns(MapWarning, match=rf"test_generation.py:\d+: .* map main .*{problem}"):
+    with pytest.raises(PluginLoadError, match=rf"test_generation.py:\d+: .* map main .*{problem}"):
         TestWorld([game_of(make).plugin])
 
 

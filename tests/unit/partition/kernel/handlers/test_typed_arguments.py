@@ -181,10 +181,10 @@ def test_constraints_hold_for_inputs_and_as_defaults():
         Annotated[int, range(3)],
     ],
 )
-def test_what_cannot_be_enforced_is_reported_with_its_line(annotation):
-    with pytest.warns(PluginWarning, match=r"test_typed_arguments.py:\d+: .*`value`: .* is not enforced"):
+def test_what_cannot_be_enforced_is_refused_with_its_line(annotation):
+    with pytest.raises(PluginLoadError, match=r"test_typed_arguments.py:\d+: .*`value`: .* is not enforced"):
         relay(list[annotation], [])
-    with pytest.warns(PluginWarning, match=r"typed_game.py:\d+: .*field 'value': .* is not enforced"):
+    with pytest.raises(PluginLoadError, match=r"typed_game.py:\d+: .*field 'value': .* is not enforced"):
         OneField(list[annotation], [])
 
 
@@ -255,17 +255,13 @@ def test_a_tick_cannot_hide_the_violation_of_an_input():
     assert "must be at least 0" in "".join(world.incidents.values())
 
 
-def test_a_constraint_on_a_result_and_the_post_init_of_a_kind_are_reported():
+def test_a_constraint_on_a_result_is_reported():
     plugin = Plugin("game", "1")
 
-    @plugin.kind("player")
-    class Player(Object):
-        def __post_init__(self): ...
-
     @plugin.method("game.count")
-    def count(ctx: Context, me: Player) -> pydantic.PositiveInt: ...
+    def count(ctx: Context, me: Object) -> pydantic.PositiveInt: ...
 
-    with pytest.warns(PluginWarning, match="return type"), pytest.warns(PluginWarning, match="__post_init__"):
+    with pytest.warns(PluginWarning, match="return type"):
         TestWorld([plugin], 1)
 
 
@@ -307,8 +303,8 @@ def test_timers_take_durations_and_aware_times():
     assert "`at` has no time zone" in str(world.incidents)
 
 
-def test_bounds_on_a_field_are_reported():
-    with pytest.warns(PluginWarning, match="Bounds"):
-        assert not OneField(Annotated[int, Bounds(min=0)], 0).assign(-1)
+def test_bounds_on_a_field_are_refused():
+    with pytest.raises(PluginLoadError, match="Bounds has no effect on fields"):
+        OneField(Annotated[int, Bounds(min=0)], 0)
     with pytest.raises(PluginLoadError, match="its Bounds do not fit its type"):
         OneField(Annotated[int, Bounds(max_length=1)], 0)

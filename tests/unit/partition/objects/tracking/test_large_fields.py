@@ -46,7 +46,7 @@ class Unit(TypedDict):
     data: bytes
 
 
-@plugin.kind("player", unique=["nick"])
+@plugin.kind("player")
 class Player(Object):
     numbers: list[int] = shared([])
     board: list[dict[str, int]] = shared([])
@@ -59,7 +59,11 @@ class Player(Object):
     pawns: dict[str, Unit] = transient({})
     scores: dict[str, int] = transient({})
     gold: int = shared(0)
-    nick: str | None = None
+
+
+@plugin.kind("claim", unique=["nick"])
+class Claim(Object):
+    nick: str
 
 
 @plugin.method("stage.do")
@@ -279,7 +283,7 @@ class Run:
         self.retained: list[Any] = []
         self.changes: list[SharedChange] = []
         """The latest changes, which can be combined into one difference for clients."""
-        acts["now"] = lambda ctx, me: ctx.objects.create(Player, nick="taken") and None
+        acts["now"] = lambda ctx, me: ctx.objects.create(Claim, nick="taken") and None
         self.stage.ok("stage.do")
         for field in FIELDS:
             self.play([(field, "fill", 0, 0)], "")
@@ -290,7 +294,7 @@ class Run:
                 step = step_on_map if what in (*MAP_STEPS, "merge in place", "match") else step_on
                 step(me, field, what, number, at, self.retained)
             if end == "clash":
-                me.nick = "taken"
+                ctx.objects.create(Claim, nick="taken")
             elif end == "raise":
                 raise Refused("no")
 

@@ -38,8 +38,8 @@ CONVERTED = (
 
 def sampled(old, new, depth, count=10**6):
     running = version(old).plugin
-    table = assemble([version(new).plugin], [running] if new == FIRST else [], is_test=True)
-    declared = declarations_of(assemble([running], is_test=True))
+    table = assemble([version(new).plugin], [running] if new == FIRST else [])
+    declared = declarations_of(assemble([running]))
     return Scan(
         declared, table, {"player": {1: count}}, depth=depth, pending={"cs.timer": count}
     ).scope.sampled

@@ -112,11 +112,6 @@ def test_a_new_game_fails_until_it_has_accounts_a_proxy_and_no_fakes(tmp_path: P
     assert result.return_value == 0 and "not checked: whether the cluster has STORED_KEY" in result.stdout
     assert not (tmp_path / "game/state/game").exists()
 
-    open_gate = "@plugin.gate\ndef gate(ctx, method, room):\n    if ctx.roles:\n        return True\n"
-    main.write_text(PLUGIN.format("") + open_gate)
-    result = check(file, "--production")
-    assert result.return_value == 0 and "advice: plugin game: main.py:16: gate returns True" in result.stdout
-
 
 @pytest.mark.posix("it checks permission bits")
 def test_a_login_key_that_others_can_read_is_a_fault(tmp_path: Path) -> None:

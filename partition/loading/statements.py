@@ -1,0 +1,50 @@
+"""Refuses statements that are meant to stop a player and cannot, such as `Refused(…)` without `raise`."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import inspect
+from functools import lru_cache
+from types import ModuleType
+
+from connserver.plugin.registry import Plugin
+from connserver.plugin.source_lines import SourceLine
+from partition.declared.plugin_table import PluginTable
+from partition.loading.undeployed_files import imported_sources
+
+
+def report_idle_statements(plugin: Plugin, table: PluginTable) -> None:
+    """Check the modules that a plugin has imported, against a table that has all guards."""
+    if plugin.package is None:
+        return
+    for module, file, text in imported_sources(plugin.package):
+        for line, name, argument in _calls_without_use(text):
+            source = SourceLine(file=file, line=line)
+            if name == "ctx.check" and argument and (problem := table.missing_guard(argument)):
+                source.report(f"ctx.check: {problem}")
+            callee = _look_up(name, module)
+            if inspect.isclass(callee) and issubclass(callee, BaseException):
+                source.report(f"{name} has no effect here, so the handler goes on; write `raise` before it")
+
+
+@lru_cache(maxsize=64)  # every `TestWorld` loads the same files again
+def _calls_without_use(source: str) -> list[tuple[int, str, str]]:
+    """Return the line, the name and the first string of each statement that is only a call or a name."""
+    calls = []
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Expr(value=ast.Call(func=name, args=[ast.Constant(value=str(argument)), *_])):
+                calls.append((node.lineno, ast.unparse(name), argument))
+            case ast.Expr(value=ast.Call(func=name) | (ast.Name() as name)):
+                calls.append((node.lineno, ast.unparse(name), ""))
+    return calls
+
+
+def _look_up(name: str, module: ModuleType) -> object:
+    """Return what a dotted name means in a module, without running the game's properties."""
+    first, *attributes = name.split(".")
+    value = vars(module).get(first, vars(builtins).get(first))
+    for attribute in attributes:
+        value = inspect.getattr_static(value, attribute, None)
+    return value

@@ -1,0 +1,178 @@
+"""A mistake that can give a wrong result is refused with its line, and the advised edit makes it load."""
+
+import re
+from textwrap import dedent
+
+import pytest
+
+from connserver.errors import PluginLoadError
+from connserver.testing import TestWorld
+from tests.support.plugin_folders import plugin_folder
+
+HEAD = """
+from pathlib import Path
+from typing import ClassVar
+import connserver
+from connserver import *
+from connserver.parts import Rounds
+from connserver.world import Avatar, TileMap, World
+@plugin.kind("player", user=True)
+class Player(Object):
+    gold: int = shared(0)
+class TooPoor(Refused): ...
+class Scored(RoomObject):
+    def on_join(self, ctx, member):
+        super().on_join(ctx, member)
+"""
+BUY = '@plugin.method("shop.buy")\ndef buy(ctx, me):\n    {}  # here'
+CLUB = '@plugin.room("club")\nclass Club(RoomObject):\n    '
+
+# Each case has the code, a part of the message, and the edit. `# here` marks the line in the message.
+CASES = {
+    "Refused without raise": (BUY.format('Refused("poor")'), "write `raise`", ("Ref", "raise Ref")),
+    "a subclass without raise": (BUY.format("TooPoor"), "write `raise`", ("Too", "raise Too")),
+    "a dotted name": (BUY.format('connserver.Refused("poor")'), "write `raise`", ("conn", "raise conn")),
+    "a built-in exception": (BUY.format('ValueError("poor")'), "write `raise`", ("Val", "raise Val")),
+    "a misspelt topic": (BUY.format('ctx.check("speach", me)'), "guard for 'speach'", ("speach", "speech")),
+    "a misspelt guard": (
+        '@plugin.method("shop.buy", guard="trade")  # here\ndef buy(ctx, me): ...',
+        "@plugin.guard('trade'), which may be empty",
+        ("...", "...\n@plugin.guard('trade')\ndef allow(ctx, me): ..."),
+    ),
+    "a path from the working directory": (
+        BUY.format('open("plugin/plugin.toml")'),
+        "not the deployed file",
+        ('"plugin/plugin.toml"', 'Path(__file__).parent / "plugin.toml"'),
+    ),
+    "a base class that ends the chain": (
+        """
+        class Timed(RoomObject):
+            def on_join(self, ctx, member): pass  # here
+        @plugin.room("club")
+        class Club(Timed, Scored): ...
+        """,
+        "Timed.on_join keeps Scored.on_join from running; call super().on_join(ctx, member)",
+        ("pass", "super().on_join(ctx, member)"),
+    ),
+    "an avatar's base class": (
+        """
+        class Armed(Avatar):
+            def on_spawn(self, ctx): pass  # here
+        class Named(Avatar):
+            def on_spawn(self, ctx): ...
+        @World(plugin, "town", TileMap.empty(8, 8)).avatar("hero")
+        class Hero(Armed, Named): ...
+        """,
+        "call super().on_spawn(ctx)",
+        ("pass", "super().on_spawn(ctx)"),
+    ),
+    "an override of Rounds": (
+        """
+        @plugin.room("club", members=(1, 2))
+        class Club(Rounds):
+            def on_leave(self, ctx, member): pass  # here
+        """,
+        "keeps Rounds.on_leave from running",
+        ("pass", "super().on_leave(ctx, member)"),
+    ),
+    "a base class after Rounds": (
+        '@plugin.room("club", members=(1, 2))  # here\nclass Club(Rounds, Scored): ...',
+        "list Scored before Rounds",
+        ("Rounds, Scored", "Scored, Rounds"),
+    ),
+    "a mixin after RoomObject": (
+        """
+        class Private:
+            def on_join(self, ctx, member): raise Refused("closed")
+        @plugin.room("club")  # here
+        class Club(RoomObject, Private): ...
+        """,
+        "list Private before RoomObject",
+        ("RoomObject, Private", "Private, RoomObject"),
+    ),
+    "me from a client": (
+        CLUB + '@method("club.bet")  # here\n    def bet(self, ctx, member, me: Player): ...',
+        "name it `caller`",
+        ("me:", "caller:"),
+    ),
+    "caller in place of member": (
+        CLUB + '@method("club.bet")  # here\n    def bet(self, ctx, caller: Player): ...',
+        "put `member: Member` before it",
+        ("caller", "member: Member, caller"),
+    ),
+    "one object for all rooms": (
+        f"class Deck: ...\n{CLUB}deck = Deck()  # here",
+        "write DECK if sharing is intended",
+        ("deck =", "DECK ="),
+    ),
+    "__post_init__": (CLUB + "def __post_init__(self): ...  # here", "no dataclass", ("def __", "def ")),
+    "a redeclared shared field": (
+        """
+        class Quiz(RoomObject):
+            answer: str = shared("")
+        @plugin.room("club")
+        class Club(Quiz):
+            answer: str = "42"  # here
+        """,
+        "so clients receive it; remove its annotation",
+        (': str = "42"', ' = "42"'),
+    ),
+    "a value that is renamed twice": (
+        """
+        @plugin.kind("pet", schema=2)
+        class Pet(Object):
+            b: int = 0
+            c: int = 0
+        plugin.migrate(Pet, to=2, renamed={"a": "b", "b": "c"})  # here
+        """,
+        "the value of 'a' moves on to 'c'; list 'b' first",
+        ('"a": "b", "b": "c"', '"b": "c", "a": "b"'),
+    ),
+    "a payment from anybody": (
+        '@plugin.http("POST", "/pay", on="ann", key=str)  # here\ndef pay(ctx, me, request): ...',
+        "check its signature in `verify`",
+        ("key=", 'verify=lambda request: request.verify_hmac(secret("PAY"), "X-Signature"), key='),
+    ),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_mistake_is_refused_until_it_is_edited(tmp_path, case):
+    code, message, edit = CASES[case]
+    folder = plugin_folder(tmp_path / "wrong", "game", HEAD + dedent(code))
+    lines = (folder / "main.py").read_text().split("\n")
+    line = next(number for number, text in enumerate(lines, 1) if "# here" in text)
+    with pytest.raises(PluginLoadError, match=rf"main\.py:{line}: .*{re.escape(message)}"):
+        TestWorld([folder], groups=1)
+    TestWorld([plugin_folder(tmp_path / "right", "game", HEAD + dedent(code).replace(*edit))], groups=1)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        # It replaces a hook of its own base class.
+        '@plugin.room("club")\nclass Club(Scored):\n    def on_join(self, ctx, member): ...',
+        """
+        class Timed(RoomObject):
+            def on_join(self, ctx, member): ...
+        @plugin.room("club")
+        class Club(Timed, Scored):
+            def on_join(self, ctx, member):
+                Timed.on_join(self, ctx, member)
+                Scored.on_join(self, ctx, member)
+        """,
+        CLUB + '@method("club.say")\n    def say(self, ctx, member, me: bool = False): ...',
+        f"class Rules: ...\n{CLUB}rules: ClassVar[Rules] = Rules()",
+        '@plugin.http("POST", "/buy", key=str)\ndef buy(ctx, me: Player, request): ...',
+    ],
+)
+def test_similar_correct_code_loads(tmp_path, code):
+    TestWorld([plugin_folder(tmp_path, "game", HEAD + dedent(code))], groups=1)
+
+
+def test_a_file_that_is_imported_under_a_condition_may_be_left_out(tmp_path):
+    folder = plugin_folder(tmp_path, "game", "if plugin.version == 'test':\n    from . import cheats")
+    (folder / "cheats.py").write_text(
+        "from .main import plugin\n@plugin.method('win')\ndef win(ctx, me): ..."
+    )
+    TestWorld([folder], groups=1)
