@@ -332,6 +332,8 @@ def every(*, hz: float) -> Callable[[F], F]:
 
 def check_method_name(name: str, source: SourceLine) -> None:
     """Raise `PluginLoadError` unless this is a valid name for a method that clients call."""
+    if callable(name):
+        source.refuse('a method needs a name for clients to call; add ("topic.action") to its decorator')
     if not is_name(name) or "." not in name or name.split(".")[0] in RESERVED_PREFIXES:
         source.refuse(
             f"{name!r} is not a valid method name: write 'topic.action', with a topic other than "

@@ -129,7 +129,8 @@ class _Copier(Struct, gc=False):
             return f"{value.oid:016x}"
         if (plain := plain_outer(value)) is not value:
             return self.copy(plain, levels, path)
-        raise ValueError(f"{_prefix(path)}a message cannot contain a {type(value).__name__}")
+        remedy = "; raise it instead of returning it" if isinstance(value, Exception) else ""
+        raise ValueError(f"{_prefix(path)}a message cannot contain a {type(value).__name__}{remedy}")
 
 
 def _check_string(text: str, path: str) -> None:

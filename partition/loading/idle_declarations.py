@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from connserver.plugin.declarations import KindDeclaration
 from connserver.plugin.registry import Plugin
-from connserver.plugin.room_declarations import declaration_of
+from connserver.plugin.room_declarations import HOOKS, declaration_of
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import source_of
 from connserver.protocol.objects import Object
@@ -36,6 +36,8 @@ REMEDIES: Final = {
     "think": "run it with ctx.timer(…).set(self.think, every_s=…)",
 }
 """By the name of a hook, what works in a class that lacks it."""
+SQUASHED: Final = {hook.replace("_", ""): hook for hook in (*HOOKS, "on_spawn")}
+"""The hooks by their names in camel case, such as `onJoin`, in lower case."""
 
 
 def report_idle_declarations(plugin: Plugin, table: PluginTable) -> None:
@@ -60,8 +62,10 @@ def _is_spread(cls: type[Object], table: PluginTable) -> bool:
 
 def _check_hooks(kind: KindDeclaration, plugin: Plugin) -> None:
     base = base_of(kind.cls)
-    for name, remedy in REMEDIES.items():
-        if base not in (Object, RoomObject) and name != "__post_init__":
+    misspelled = {name: SQUASHED[name.lower()] for name in dir(kind.cls) if name.lower() in SQUASHED}
+    renames = {name: f"rename it to {hook}" for name, hook in misspelled.items()}
+    for name, remedy in (REMEDIES | renames).items():
+        if base not in (Object, RoomObject) and name not in ("__post_init__", *renames):
             continue  # entities and states refuse every hook that they lack
         function = getattr(kind.cls, name, None)
         if not inspect.isfunction(function) or hasattr(base, name) or declaration_of(kind.cls, name):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeAlias
 
 from connserver.plugin.declarations import (
@@ -52,6 +52,16 @@ def report_mistakes(plugin: Plugin) -> None:
             report_chained_renames(migration.function.moved, migration.source)
     for function in (*plugin.user_callbacks, *(migration.function for migration in plugin.migrations)):
         _warn_if_suspending(function)
+    _report_outer_decorators(
+        [
+            *plugin.methods,
+            *plugin.http_routes,
+            *plugin.gates,
+            *plugin.guards,
+            *plugin.admissions,
+            *plugin.logins,
+        ]
+    )
     callbacks: list[Callback] = [
         *plugin.methods,
         *plugin.internals,
@@ -71,6 +81,19 @@ def report_mistakes(plugin: Plugin) -> None:
                 "out, as (ctx, me, …), or write @method(…) if clients may call it, @every(…) in a room, or "
                 "nothing for timers and calls"
             )
+
+
+def _report_outer_decorators(entries: Sequence[Callback]) -> None:
+    """Report a decorator above `@plugin.…`, which wraps the function only after the server has taken it."""
+    registered = {entry.function for entry in entries}
+    for entry in entries:
+        inner = inspect.unwrap(entry.function)
+        outer = getattr(inner, "__globals__", {}).get(getattr(inner, "__name__", ""))
+        if not inspect.isfunction(outer) or outer in registered:
+            continue
+        is_enclosed = entry.function in inspect.getclosurevars(outer).nonlocals.values()
+        if is_enclosed or inspect.unwrap(outer, stop=registered.__contains__) is entry.function:
+            source_of(inner).report(f"{entry.name}: this decorator never runs; move it below the plugin's")
 
 
 def report_missing_guards(table: PluginTable) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import ast
 import builtins
 import inspect
+from collections.abc import Sequence
 from functools import lru_cache
 from types import ModuleType
 
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine
 from partition.declared.plugin_table import PluginTable
+from partition.loading.syntax import is_call, own_nodes
 from partition.loading.undeployed_files import imported_sources
 
 
@@ -19,7 +21,13 @@ def report_idle_statements(plugin: Plugin, table: PluginTable) -> None:
     if plugin.package is None:
         return
     for module, file, text in imported_sources(plugin.package):
-        for line, name, argument in _calls_without_use(text):
+        calls, swallowing_lines = _scan(text)
+        for line in swallowing_lines:
+            SourceLine(file=file, line=line).report(
+                "this `except` also catches the Refused above it, so the handler goes on; end it with "
+                "`raise`, or move that refusal out of the `try`"
+            )
+        for line, name, argument in calls:
             source = SourceLine(file=file, line=line)
             if name == "ctx.check" and argument and (problem := table.missing_guard(argument)):
                 source.report(f"ctx.check: {problem}")
@@ -29,16 +37,37 @@ def report_idle_statements(plugin: Plugin, table: PluginTable) -> None:
 
 
 @lru_cache(maxsize=64)  # every `TestWorld` loads the same files again
-def _calls_without_use(source: str) -> list[tuple[int, str, str]]:
-    """Return the line, the name and the first string of each statement that is only a call or a name."""
+def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[int]]:
+    """Find two kinds of statements.
+
+    Returns the line, the name and the first string of each statement that is only a call or a name, and the
+    lines that catch a refusal of their own `try` by accident.
+    """
     calls = []
+    swallowing_lines = []
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.Expr(value=ast.Call(func=name, args=[ast.Constant(value=str(argument)), *_])):
                 calls.append((node.lineno, ast.unparse(name), argument))
             case ast.Expr(value=ast.Call(func=name) | (ast.Name() as name)):
                 calls.append((node.lineno, ast.unparse(name), ""))
-    return calls
+            case ast.Try(body=body, handlers=handlers):
+                raised = own_nodes(ast.Module(body, []), ast.Raise)
+                if any(is_call(each.exc, "Refused") for each in raised):
+                    swallowing_lines += _swallowing_line(handlers)
+    return calls, swallowing_lines
+
+
+def _swallowing_line(handlers: Sequence[ast.ExceptHandler]) -> list[int]:
+    """Return the line of the handler that gets a refusal, if it takes all errors and goes on."""
+    for handler in handlers:
+        caught = ast.unparse(handler.type) if handler.type else "Exception"
+        if "Refused" in caught or "ClientError" in caught:
+            break
+        if caught in ("Exception", "BaseException"):
+            exits = (*own_nodes(handler, ast.Raise), *own_nodes(handler, ast.Return))
+            return [] if exits else [handler.lineno]
+    return []
 
 
 def _look_up(name: str, module: ModuleType) -> object:

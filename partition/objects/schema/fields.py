@@ -465,9 +465,8 @@ def _key_check(type_: Type) -> Check:
 
 def _check_key(key: Any) -> None:
     if type(key) is not str:
-        raise ValueError(
-            f"{key!r} cannot be a map key, because it is not a string: write str(…), or annotate the keys"
-        )
+        remedy = "member.key" if type(key).__name__ == "Member" else "str(…), or annotate the keys"
+        raise ValueError(f"{key!r} cannot be a map key, because it is not a string: write {remedy}")
     if not _is_known_key(key):
         raise ValueError(bad_key(key))
 

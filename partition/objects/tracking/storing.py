@@ -7,6 +7,7 @@ changed are not packed again. The bytes are the same as if the object were packe
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Mapping
+from difflib import get_close_matches
 from typing import Any
 
 import msgpack
@@ -194,6 +195,8 @@ def check_fields(kind: Kind, live: Object, names: Iterable[str]) -> None:
             except ValueError as error:
                 raise ValueError(f"kind {kind.name}, field {name!r}: {error}") from None
     for name in sorted(attributes.keys() - kind.fields.keys()):
+        if similar := get_close_matches(name, kind.fields, n=1, cutoff=0.75):
+            raise ValueError(f"kind {kind.name} has no field {name!r}; write {similar[0]}, or declare it")
         type_ = type(attributes[name]).__name__
         raise ValueError(
             f"kind {kind.name} has no field {name!r}: write it with a type in the class, {name}: {type_} = …"

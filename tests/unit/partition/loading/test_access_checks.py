@@ -17,6 +17,8 @@ from connserver import *
 from connserver.parts import Chat, Rounds
 from connserver.world import Avatar, TileMap, World
 TESTERS = {"ann": True}
+def is_tester(ctx):
+    return ctx.user_name in TESTERS
 def require_tester(ctx):
     if ctx.user_name not in TESTERS:
         raise Refused("closed")
@@ -87,6 +89,7 @@ AMBIGUOUS = [
     f"if {IS_TESTER}:\n    return TESTERS[ctx.user_name] >= 1  # here",
     f"if {IS_STRANGER}:\n    return  # here\nreturn True",
     f"if {IS_STRANGER}:\n    return None  # here\nctx.log.info('welcome')",
+    f"if ctx.build < 0:\n    raise Refused('old')\nif {IS_STRANGER}:\n    return  # here",
     "for name in TESTERS:\n    if name == ctx.user_name:\n        return True  # here",
     "try:\n    return TESTERS[ctx.user_name] >= 1\nexcept KeyError:\n    pass  # here",
     "with suppress(KeyError):\n    return TESTERS[ctx.user_name] >= 1  # here",
@@ -104,6 +107,8 @@ def test_a_none_that_may_mean_no_is_refused_unless_only_true_allows(tmp_path, bo
     "body",
     [
         "require_tester(ctx)",
+        "return require_tester(ctx)",
+        "if ctx.user_name == 'root':\n    return\nrequire_tester(ctx)",
         f"return {IS_TESTER}",
         "return bool(TESTERS.get(ctx.user_name))",
         f"verdict = {IS_TESTER}\nreturn verdict",
@@ -125,12 +130,18 @@ def test_an_evident_check_needs_no_annotation(tmp_path, body):
 @pytest.mark.parametrize(
     ("code", "expected"),
     [
-        (on_join(f"{IS_TESTER}  # here"), "ignores a verdict"),
-        ("plugin.gate(lambda ctx: TESTERS.get(ctx.user_name))  # here", "could allow by accident"),
+        (on_join(f"{IS_TESTER}  # here"), "write `return` before it"),
+        (on_join("is_tester(ctx)  # here"), "ignores the result of `is_tester(ctx)`"),
+        (
+            on_join("self._deny()  # here") + "\n    def _deny(self): return Refused('no')",
+            "ignores the result",
+        ),
+        (on_join(f"if {IS_STRANGER}:\n    return 'closed'  # here"), "which is no verdict"),
+        ("plugin.gate(lambda ctx: TESTERS.get(ctx.user_name))  # here", "None would allow"),
         (f"plugin.gate(lambda ctx: {IS_TESTER})\n" + on_join("pass"), "['ann']"),
     ],
 )
-def test_a_forgotten_return_and_a_lambda(tmp_path, code, expected):
+def test_a_verdict_that_gets_lost_is_refused(tmp_path, code, expected):
     assert expected in str(outcome(tmp_path, code))
 
 
@@ -149,9 +160,9 @@ CALL = "check(self, ctx, member)"
         (f"result = {CALL}; ctx.log.info('asked'); return result", PREDICATE, "['ann']"),
         (f"if not {CALL}: raise Refused('closed')", PREDICATE, "['ann']"),
         (CALL, RAISES, "['ann']"),
-        (f"{CALL}  # here", PREDICATE, "ignores a verdict"),
+        (f"{CALL}  # here", PREDICATE, "ignores the result"),
         (f"if {IS_TESTER}: return {CALL}  # here", RAISES, "can end without a result"),
-        (f"return {CALL}", ("", f"{PREDICATE[1]}  # here"), "could allow by accident"),
+        (f"return {CALL}", ("", f"{PREDICATE[1]}  # here"), "None would allow"),
         (f"return {CALL}", (" -> bool", f"if {IS_TESTER}: return True  # here"), "can end without a result"),
     ],
 )
@@ -179,8 +190,8 @@ def test_a_decorator_cannot_lose_a_verdict(tmp_path, wraps, wrapper, check, expe
         ("return super().on_join(ctx, member)", EVIDENT, "['ann']"),
         ("return Private.on_join(self, ctx, member)", EVIDENT, "['ann']"),
         ("if not super().on_join(ctx, member): raise Refused('closed')", PREDICATE, "['ann']"),
-        ("super().on_join(ctx, member)  # here", EVIDENT, "ignores a verdict"),
-        ("return super().on_join(ctx, member)", (" -> bool", f"{PREDICATE[1]}  # here"), "by accident"),
+        ("super().on_join(ctx, member)  # here", EVIDENT, "ignores the result"),
+        ("return super().on_join(ctx, member)", (" -> bool", f"{PREDICATE[1]}  # here"), "None would allow"),
     ],
 )
 def test_an_override_cannot_lose_a_verdict(tmp_path, override, base, expected):

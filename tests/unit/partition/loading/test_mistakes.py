@@ -33,6 +33,27 @@ CASES = {
     "a subclass without raise": (BUY.format("TooPoor"), "write `raise`", ("Too", "raise Too")),
     "a dotted name": (BUY.format('connserver.Refused("poor")'), "write `raise`", ("conn", "raise conn")),
     "a built-in exception": (BUY.format('ValueError("poor")'), "write `raise`", ("Val", "raise Val")),
+    "a refusal that its own handler catches": (
+        BUY.format("try: raise Refused('poor')\n    except Exception: pass"),
+        "also catches the Refused above it",
+        ("pass", "raise"),
+    ),
+    "a decorator above the declaration": (
+        """
+        def for_staff(handler):
+            return lambda ctx, me: handler(ctx, me) if ctx.roles else None
+        @for_staff  # here
+        @plugin.method("game.reset")
+        def reset(ctx, me): ...
+        """,
+        "this decorator never runs",
+        ('@for_staff  # here\n@plugin.method("game.reset")', '@plugin.method("game.reset")\n@for_staff'),
+    ),
+    "a hook in camel case": (
+        CLUB + "def onJoin(self, ctx, member): ...  # here",
+        "rename it to on_join",
+        ("onJoin", "on_join"),
+    ),
     "a misspelt topic": (BUY.format('ctx.check("speach", me)'), "guard for 'speach'", ("speach", "speech")),
     "a misspelt guard": (
         '@plugin.method("shop.buy", guard="trade")  # here\ndef buy(ctx, me): ...',
