@@ -438,6 +438,10 @@ class Context(ABC):
         """For built-in parts: whether a payment or other failed work has yet to reach a local user."""
         return False
 
+    def _is_newcomer(self, user: Object) -> bool:
+        """For built-in parts: whether a local user is known to have no progress."""
+        return False
+
     def _is_restoring(self) -> bool:
         """For built-in parts: whether a restore's ledger is still being applied."""
         return False

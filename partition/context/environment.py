@@ -47,6 +47,9 @@ class People(Protocol):
     def is_owed(self, user: int) -> bool:
         """Whether a payment or other failed work has yet to reach this user."""
 
+    def is_newcomer(self, user: int) -> bool:
+        """Whether this user is known to have no progress."""
+
     def is_restoring(self) -> bool:
         """Whether a restore's ledger is still being applied."""
 
@@ -191,6 +194,10 @@ class Nobody:
         return False
 
     def is_owed(self, user: int) -> bool:
+        """Always false."""
+        return False
+
+    def is_newcomer(self, user: int) -> bool:
         """Always false."""
         return False
 

@@ -20,6 +20,7 @@ from partition.features.rooms.drains import Drains
 from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.stored_form import StoredRoom
+from partition.features.sessions.newcomers import Newcomers
 from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
@@ -96,6 +97,7 @@ class Core:
         self.drains = Drains(objects, self.first_partition)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = GroupOutcomes(executor, self.reply_sender, self.transients, self.timers, turn)
+        self.newcomers = Newcomers(objects, self.outcomes, self.sessions)
         self.ledger = Ledger(objects, executor, self.router)
         self.recording = Recording(self.ledger, self.outcomes, self.router)
         self._reviewing = Reviewing(self.ledger, executor)

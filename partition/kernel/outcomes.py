@@ -36,6 +36,7 @@ from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.pending_requests import PendingRequest, RequestSource, RequestType
+from partition.objects.schema.kinds import USER
 
 E = TypeVar("E", bound=CallEffect)
 
@@ -81,6 +82,8 @@ class Outcomes:
         """Like `deleted`, with the empty image that names the object's kind."""
         self.users_deleted: Signal[[Outcome]] = Signal()
         """This outcome has filled `Store.deleted_users`."""
+        self.user_changed: Signal[[Image, Caller]] = Signal()
+        """A user object was deleted, or was changed by a caller other than its own user."""
         self.paid: Signal[[int]] = Signal()
         """A payment has reached this user."""
         self.payment_stored: Signal[[Outcome]] = Signal()
@@ -155,6 +158,9 @@ class Outcomes:
             self._turn.image(image)
             if image.kind in self.image_listeners:
                 self.image_listeners[image.kind](image, caller)
+            is_own_change = image.oid == caller.user and image.data is not None
+            if not is_own_change and image.kind in (USER, self.dispatcher.plugins.kinds.user):
+                self.user_changed.emit(image, caller)
             if image.data is None:  # the object was deleted
                 self._transients.forget(image.oid)
                 self._discard_failed_work(image.oid)  # first, so that failed timers are listed

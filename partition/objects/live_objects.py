@@ -207,9 +207,9 @@ class LiveObjects:
         """Whether a live object can be loaded again as it is."""
         if self.snapshots is None or oid in self.lent:  # a write-back reports changes of the live object
             return self._is_plain(oid)
-        return not (self._is_unsaved(oid) or oid in self.snapshots.too_large)
+        return not (self.has_unsaved_transients(oid) or oid in self.snapshots.too_large)
 
-    def _is_unsaved(self, oid: int) -> bool:
+    def has_unsaved_transients(self, oid: int) -> bool:
         return oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
 
     def _is_plain(self, oid: int) -> bool:
@@ -218,7 +218,7 @@ class LiveObjects:
         kind = self._kinds.by_class.get(type(live))
         if kind is None or not kind.transients:
             return True
-        return not (self._is_unsaved(oid) or kind.fast or kind.is_tracked) and self.has_default_transients(
+        return not (self.has_unsaved_transients(oid) or kind.fast or kind.is_tracked) and self.has_default_transients(
             oid
         )
 

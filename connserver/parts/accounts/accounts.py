@@ -43,8 +43,11 @@ class Accounts(Part):
     `verify_imported(password, old_hash)` returns True if a password matches the hash of an
     [imported account](../players.md#import-existing-accounts). It runs in the background.
 
-    Inactive guests [expire](players.md#guest-expiry) after `guest_days`. The stored kinds are `NAME-record`,
-    `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`. See [Players and accounts](../players.md).
+    Only guests without progress [expire](players.md#guest-expiry). With `guest_days`, every guest who stays
+    away for that long is deleted, and loses their progress.
+
+    The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`. See
+    [Players and accounts](../players.md).
     """
 
     def __init__(
@@ -53,14 +56,15 @@ class Accounts(Part):
         name: str,
         *,
         providers: Iterable[IdentityProvider | SignInProvider] = (),
-        guest_days: float = 60.0,
+        guest_days: float | None = None,
         mailer: Mailer | None = None,
         mail_texts: Mapping[str, MailTexts] | None = None,
         confirmations_per_hour: int = 1000,
         verify_imported: Callable[[str, str], bool] | None = None,
     ) -> None:
-        if guest_days <= 0:
+        if guest_days is not None and guest_days <= 0:
             raise ValueError(f"accounts {name}: `guest_days` must be above 0, not {guest_days}")
+        plugin.accounts.add(name)
         self._records = Records(plugin, name)
         if verify_imported is None:
             self._credentials = Credentials(plugin, name, self._records)
@@ -119,7 +123,7 @@ class Accounts(Part):
 
     @part.method("export", rate_hz=0.1)
     def _export(self, ctx: Context, me: Object) -> dict[str, Any] | Reply[dict[str, Any]]:
-        """Return everything that is stored about the player."""
+        """Return the player's data, without what the game hides from them."""
         return ctx.export_user(me)
 
     @part.hook("data", "on_export")

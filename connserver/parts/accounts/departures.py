@@ -4,7 +4,7 @@ A game that signs in at every start links the identity to a new guest, before th
 password. Each later start would then switch back to that guest.
 
 Invariant: an identity leaves a player only after that player's own session has signed in to the other
-account. Unless the player is new and unchanged, it also takes a token and `move`.
+account. Unless the player has no progress, it also takes a token and `move`.
 """
 
 from __future__ import annotations

@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from connserver import Context, Object, Plugin
 from connserver.parts import part
-from connserver.parts.accounts.progress import may_expire
+from connserver.parts.accounts.progress import may_expire, may_have_progress
 from connserver.parts.accounts.records import Records
 from connserver.parts.accounts.throttle import DAY_S
 from connserver.parts.part import Part
 from connserver.plugin.retention import Retention
 
+EMPTY_GUEST_DAYS: Final = 60.0
+"""Without `guest_days`, how long a guest without progress is kept."""
 HTTP_RECORDING_FRACTION: Final = 0.01
 """HTTP activity is recorded once per this fraction of `guest_days`, to save writes."""
 
 
 class GuestExpiry(Part):
-    """Keeps a timer for each offline guest, and checks the exemptions and stops only when it fires."""
+    """Keeps a timer for each offline guest, and checks the exemptions and stops only when it fires.
 
-    def __init__(self, plugin: Plugin, name: str, records: Records, guest_days: float) -> None:
+    A guest who is kept for their progress keeps a timer too, so that a later `guest_days` reaches them.
+    """
+
+    def __init__(self, plugin: Plugin, name: str, records: Records, guest_days: float | None) -> None:
         self._records = records
-        self._guest_days = guest_days
+        self._guest_days = guest_days or EMPTY_GUEST_DAYS
+        self._keeps_progress = guest_days is None
         super().__init__(plugin, name)
         effect = "deletes {} with all their data, if they stay away that long after their next visit"
+        kept_days = guest_days or inf  # so that adding the option needs consent, whatever its value
         plugin.retentions.append(
-            Retention(
-                f"guest_days of {name}", guest_days, "timers", f"{name}.unused", "offline guest", effect
-            )
+            Retention(f"guest_days of {name}", kept_days, "timers", f"{name}.unused", "offline guest", effect)
         )
 
     def _is_permanent(self, ctx: Context, me: Object) -> bool:
@@ -88,6 +94,8 @@ class GuestExpiry(Part):
             # The stop may be a clock that is years ahead. Only a repeating timer returns when it is set back.
             every_s = max(due - ctx.now, DAY_S)
             timer.set(self._expire, at=due, every_s=every_s, active_at=active_at)
+        elif self._keeps_progress and may_have_progress(ctx, me, record):
+            self._schedule_expiry(ctx, ctx.now)
         elif not ctx.roles_of(me) and may_expire(ctx, me):
             ctx.objects.delete(me)
         else:

@@ -9,7 +9,7 @@ from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.kinds import AccountRecord, identity_id, provider_of
-from connserver.parts.accounts.progress import may_lose_progress
+from connserver.parts.accounts.progress import may_lose_progress, progress_refusal
 from connserver.parts.accounts.records import AccountSignIn, Records, calling_device, credential_revoked
 from connserver.parts.accounts.verifiers import CodeExchange, Verifier, verifier_named
 from connserver.parts.identity_providers import IdentityProvider, SignInProvider, identity_names, issuers_of
@@ -40,7 +40,6 @@ class Identities(Part):
                 if provider.name in (*self._verifiers, *issuers_of(self._providers)):
                     raise ValueError(f"accounts {name}: two providers are named {provider.name}; rename one")
                 self._verifiers[provider.name] = Verifier(plugin, name, provider)
-        records.marks_new_guests = bool(providers)
         if self._verifiers:
             CodeExchange(plugin, name, self._verifiers)
         super().__init__(plugin, name)
@@ -62,7 +61,7 @@ class Identities(Part):
         me: Object,
         token: str,
         provider: str = "",
-        switch: bool | None = None,
+        switch: bool = False,
         move: bool = False,
     ) -> Reply[AccountSignIn]:
         """Sign in with a provider's token, or link a new identity. Reconnect as the returned `user`."""
@@ -73,10 +72,8 @@ class Identities(Part):
         if provider or must_name_provider:
             verifier = verifier_named(self._verifiers, provider)
             return ctx.background(
-                verifier.identify, then=self._start_claim, token=token, switch=bool(switch), move=move
+                verifier.identify, then=self._start_claim, token=token, switch=switch, move=move
             )
-        # With an ID token, a client gets `has_progress` only if it asks for that with `switch: false`.
-        switch = switch is not False
         return ctx.background(self._identify, then=self._start_claim, token=token, switch=switch, move=move)
 
     @part.background("identify", queue="identities", threads=4)
@@ -85,7 +82,7 @@ class Identities(Part):
 
     @part.internal("identified")
     def _start_claim(
-        self, ctx: Context, me: Object, result: Result, switch: bool = True, move: bool = False
+        self, ctx: Context, me: Object, result: Result, switch: bool = False, move: bool = False
     ) -> Reply | Result:
         if not result.ok:
             return result
@@ -126,7 +123,7 @@ class Identities(Part):
         identity: str,
         remaining: list[str] | None = None,
         device: str = "",
-        switch: bool = True,
+        switch: bool = False,
         move: bool = False,
     ) -> Reply[AccountSignIn] | Result | AccountSignIn:
         """Link the claimed identity, or sign the device in to its owner's account.
@@ -193,11 +190,7 @@ class Identities(Part):
         record = self._records.ensure(ctx, me)
         provider = provider_of(identity)
         if not is_confirmed and may_lose_progress(ctx, me, record):
-            reason = (
-                f"this {provider} user has another player; to leave the guest's progress behind, ask the "
-                "player, then send `switch: true`"
-            )
-            return Result.of(None, Refused("has_progress", reason))
+            return Result.of(None, progress_refusal())
         target = ctx.objects.user(owner)
         arguments: dict[str, Any] = {"browser": device, "identity": identity}
         # Two users of one provider are typically two people at one computer, who each keep their player.

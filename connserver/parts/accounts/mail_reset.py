@@ -17,6 +17,7 @@ from connserver.parts.accounts.kinds import AccountName, device_hash, with_devic
 from connserver.parts.accounts.mail import address_key, bad_code, checked_address, code_key
 from connserver.parts.accounts.mail_limits import CODE_LIFETIME_S, RESETS
 from connserver.parts.accounts.password_sign_in import value_of
+from connserver.parts.accounts.progress import may_lose_progress, progress_refusal
 from connserver.parts.accounts.records import Records, calling_device, credential_revoked, has_password
 from connserver.parts.accounts.throttle import device_tag
 from connserver.parts.part import Part
@@ -102,7 +103,7 @@ class MailReset(Part):
 
     @part.method("finish_reset", rate_hz=0.5)
     def _finish(
-        self, ctx: Context, me: Object, token: str, password: str, unlink: bool = False
+        self, ctx: Context, me: Object, token: str, password: str, unlink: bool = False, switch: bool = False
     ) -> Reply[AccountReset]:
         """Set a new password with a mailed code, and sign in. Reconnect as the returned `user`."""
         calling_device(ctx)
@@ -115,15 +116,27 @@ class MailReset(Part):
             key=key,
             password=sensitive(password),
             unlink=unlink,
+            switch=switch,
         )
 
     @part.internal("code-looked-up")
     def _start_hash(
-        self, ctx: Context, me: Object, result: Result, key: str, password: str, unlink: bool
+        self,
+        ctx: Context,
+        me: Object,
+        result: Result,
+        key: str,
+        password: str,
+        unlink: bool,
+        switch: bool = False,
     ) -> Reply:
         if result.error == "not_found":
             raise bad_code()
         check_password(password, value_of(result)["name"])
+        # Before the code is used up, because the client sends it again once the player has agreed.
+        is_leaving = result["player"] != me.named
+        if is_leaving and not switch and may_lose_progress(ctx, me, self._records.find(ctx, me.named)):
+            raise progress_refusal()
         return ctx.background(
             self._hash,
             then=self._submit,

@@ -15,6 +15,7 @@ from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.identities import MAX_IDENTITIES
 from connserver.parts.accounts.kinds import has_device, identity_id, provider_of
+from connserver.parts.accounts.progress import may_lose_progress, progress_refusal
 from connserver.parts.accounts.records import (
     EMAIL,
     AccountSignIn,
@@ -198,7 +199,9 @@ class PasswordSignIn(Part):
     # --- signing in ---
 
     @part.method("enter", rate_hz=0.5)
-    def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply[AccountSignIn]:
+    def _enter(
+        self, ctx: Context, me: Object, name: str, password: str, switch: bool = False
+    ) -> Reply[AccountSignIn]:
         """Sign this device in to an account. Reconnect as the returned `user`."""
         calling_device(ctx)
         if len(name) > MAX_TYPED_NAME_CHARS:  # before folding, which can take quadratic time
@@ -206,7 +209,7 @@ class PasswordSignIn(Part):
         name = folded(name)
         if len(name) not in NAME_LENGTHS:
             raise Refused("wrong", WRONG_CREDENTIALS)
-        return self.hash_passwords(ctx, name, [password], self._submit_sign_in)
+        return self.hash_passwords(ctx, name, [password], self._submit_sign_in, switch=switch)
 
     @part.internal("knock")
     def _submit_sign_in(
@@ -218,6 +221,7 @@ class PasswordSignIn(Part):
         passwords: list[str],
         schemes: list[str],
         is_unknown: bool = False,
+        switch: bool = False,
     ) -> Reply:
         if is_unknown:
             value_of(result)  # a failure of the hashing must look as it does for a registered name
@@ -240,13 +244,24 @@ class PasswordSignIn(Part):
             self._finish_sign_in,
             name=sensitive(name),
             to_rehash=sensitive(to_rehash),
+            switch=switch,
         )
 
     @part.internal("proved")
     def _finish_sign_in(
-        self, ctx: Context, me: Object, result: Result, name: str = "", to_rehash: str = ""
+        self,
+        ctx: Context,
+        me: Object,
+        result: Result,
+        name: str = "",
+        to_rehash: str = "",
+        switch: bool = False,
     ) -> Reply:
         player, generation = verified_player(result)
+        # Only now, so that the refusal costs as much as a sign-in, and a typo abandons nothing.
+        is_leaving = player != me.named
+        if is_leaving and not switch and may_lose_progress(ctx, me, self._records.find(ctx, me.named)):
+            raise progress_refusal()
         if not to_rehash:
             return self._request_admission(ctx, me, player, name, generation)
         return ctx.background(

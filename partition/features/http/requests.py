@@ -185,6 +185,8 @@ class HttpRequests:
             except RequestMustWait:
                 self._steps.withdraw(request, caller)
                 raise
+            if caller.user:
+                self._core.newcomers.note_request(caller.user, http_call.call, outcome)
             self._core.outcomes.apply(outcome, caller, request)
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:

@@ -65,6 +65,7 @@ class HttpUsers:
         if created.error is not None:
             raise created.error
         if created.images:
+            core.newcomers.add(caller.user)
             self._new[caller.user] = _NewUser(core.store.image(caller.user))
         if (new := self._new.get(caller.user)) is not None:
             new.requests += 1

@@ -206,6 +206,9 @@ class ClientCalls:
             arguments.pop("id", None)
             caller = caller_of_session(session)
             outcome = call_user_method(core.outcomes, request.msg, arguments, caller, core.turn.now)
+            if session.may_be_newcomer:
+                core.newcomers.note_request(session.user, request.msg, outcome)
+                session.may_be_newcomer = session.user in core.newcomers
             core.outcomes.apply(outcome, caller, request)
             return
         fields = builtin.run(self._services, session, request, message)

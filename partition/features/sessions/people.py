@@ -28,6 +28,7 @@ class People:
     def __init__(self, core: Core, attendance: Attendance) -> None:
         self._rooms = core.rooms
         self._sessions = core.sessions
+        self._newcomers = core.newcomers
         self._pauses = core.pauses
         self._drains = core.drains
         self._router = core.router
@@ -58,6 +59,10 @@ class People:
         """Whether a payment or other failed work has yet to reach a user of this group."""
         has_open_payment = any(entry.is_payment for entry in self._ledger.open_entries_of(user))
         return has_open_payment or bool(self._retries.of_target(user))
+
+    def is_newcomer(self, user: int) -> bool:
+        """Whether a user of this group is known to have no progress; see `newcomers`."""
+        return user in self._newcomers
 
     def is_restoring(self) -> bool:
         """Whether a restore's ledger is still being applied."""

@@ -83,6 +83,7 @@ class SessionServices:
             user_states=sync.user_states,
             token_roles=self.token_roles,
             erasures=self.erasures,
+            newcomers=core.newcomers,
             gate=self.gate,
             player_limit=self.player_limit,
             by_plugin=login_by_plugin,

@@ -142,6 +142,8 @@ class Session(Struct):
     """What its client has reported since its latest resume. This is not stored."""
     spared_until: float = 0.0
     """Until when another session's logout does not end it, because it may be a live tab; not stored."""
+    may_be_newcomer: bool = True
+    """False once its calls need not be reported to `Newcomers`; not stored."""
     left_world: str = ""
     """The world that its client has left last, and may still list because of a late frame; not stored."""
 

@@ -20,6 +20,7 @@ from partition.features.sessions.reply_cache import BLOCK, ReplyCache, direct_ev
 from partition.features.sessions.session import NO_ROLES, PendingSearch, Session, StoredSession
 from partition.features.sync.grid import View
 from partition.kernel.event_log import EventLog
+from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TURN_BYTES
 from partition.messages.operations import Binding, Departure, Join
@@ -61,6 +62,8 @@ class SessionRegistry:
         self._bots: dict[int, Session] = {}
         self.granted_roles: dict[int, frozenset[str]] = {}
         """The roles that operators gave to users; kept by `partition.features.sessions.auth.roles`."""
+        self.joining: Signal[[int]] = Signal()
+        """A session of this user begins to join a room or a world."""
         self.leaving: Session | None = None
         """The session whose `on_leave` or `on_expire` hooks are running. It does not count as connected."""
         self._changed_views: dict[int, None] = {}
@@ -425,6 +428,7 @@ class SessionRegistry:
 
     def begin_join(self, session: Session, room: str, hears: str = "") -> int:
         """Record a join request, and return its number."""
+        self.joining.emit(session.user)
         session.joins += 1
         session.rooms[room] = session.joins
         session.hears.pop(room, None)
@@ -483,6 +487,7 @@ class SessionRegistry:
 
     def begin_search(self, session: Session, join: Join) -> int:
         """Record a search for a room, and return the number of the join."""
+        self.joining.emit(session.user)
         session.joins += 1
         search = PendingSearch(session.joins, join.room, join.search, join.hears, left=join.left)
         session.searches[session.joins] = search

@@ -33,6 +33,7 @@ from partition.features.sessions.auth.login_handlers import bind_continuation, r
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.erasures import Erasures
+from partition.features.sessions.newcomers import Newcomers
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
@@ -116,6 +117,7 @@ class Logins:
         user_states: UserStates,
         token_roles: TokenRoles,
         erasures: Erasures,
+        newcomers: Newcomers,
         gate: Gate,
         player_limit: PlayerLimit,
         *,
@@ -129,6 +131,7 @@ class Logins:
         self._user_states = user_states
         self._token_roles = token_roles
         self._erasures = erasures
+        self._newcomers = newcomers
         self._gate = gate
         self.player_limit = player_limit
         self._by_plugin = by_plugin
@@ -161,6 +164,9 @@ class Logins:
                 return
             if is_new:
                 self._new_users.count(login.address, self._outcomes.now)
+                self._newcomers.add(user)
+            else:
+                self._newcomers.remove(user)
             session = self._open_session(user, binding, login, grant)
         send_binding(turn, session)
         self._user_states.send_own(session)

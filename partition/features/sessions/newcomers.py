@@ -1,0 +1,74 @@
+"""Records which users have no progress, so that `Accounts` can expire them, or leave them at a sign-in.
+
+Progress can be in any object, so this module watches the ways in which it comes about. A *newcomer* is a user
+who has only what every first login gets. That ends when the user
+
+* logs in again, because games reward visits;
+* enters a room or a world, whose inputs do not pass through here;
+* makes a request that changes or sends anything, except with a method of `Accounts`;
+* is changed by another player, an operator or a webhook, or by a timer while online.
+
+Invariant: a user without the record counts as having progress, so a missing record never loses anything.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image
+from partition.features.dispatcher import GroupOutcomes
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.kernel.handlers.effects import Outcome
+from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.messages.callers import Caller
+from partition.objects.record_ids import record_id
+
+
+class Newcomer(StoredRecord):
+    """Its ID, which is derived from the user's, is its only content."""
+
+    KIND: ClassVar[str] = "cs.newcomer"
+
+
+class Newcomers:
+    """The newcomers among a group's users. Records are removed even while no plugin has `Accounts`."""
+
+    def __init__(self, objects: SystemObjects, outcomes: GroupOutcomes, sessions: SessionRegistry) -> None:
+        self._objects = objects
+        self._dispatcher = outcomes.dispatcher
+        self._sessions = sessions
+        sessions.joining.connect(self.remove)
+        outcomes.user_changed.connect(self._on_user_changed)
+
+    def __contains__(self, user: int) -> bool:
+        return _newcomer_id(user) in self._objects
+
+    def add(self, user: int) -> None:
+        """Record that a login or an HTTP request has just created this user."""
+        # During an upgrade, a primary of the previous release could let the user play and keep the record.
+        if self._dispatcher.plugins.accounts and self._dispatcher.level >= FeatureLevel.SAFE_RULES:
+            self._objects.put(_newcomer_id(user), Newcomer())
+
+    def remove(self, user: int) -> None:
+        """Record that a user may have progress, or no longer exists."""
+        if user in self:
+            self._objects.delete(_newcomer_id(user), Newcomer.KIND)
+
+    def note_request(self, user: int, method: str, outcome: Outcome) -> None:
+        """Remove a newcomer whose request has had an effect. `method` is "" for an HTTP route."""
+        has_effect = outcome.is_durable or outcome.deferred or self._dispatcher.store.has_unsaved_transients(user)
+        if has_effect and method.rpartition(".")[0] not in self._dispatcher.plugins.accounts:
+            self.remove(user)
+
+    def _on_user_changed(self, image: Image, caller: Caller) -> None:
+        is_deleted = image.data is None
+        is_by_somebody = bool(caller.user) or caller.is_client
+        # A gift that a schedule hands to every absent player would otherwise keep a whole flood of logins.
+        is_online = any(session.binding is not None for session in self._sessions.of_user(image.oid))
+        if is_deleted or is_by_somebody or is_online:
+            self.remove(image.oid)
+
+
+def _newcomer_id(user: int) -> int:
+    return record_id(Newcomer.KIND, user, user)
