@@ -339,7 +339,7 @@ class Context(ABC):
 
     @abstractmethod
     def export_user(self, user: Object) -> dict[str, Any] | Reply:
-        """Collect the data of the user `me`, including what the `@plugin.on_export` handlers add.
+        """Collect what the user `me` can see of their data, and what the `@plugin.on_export` handlers add.
 
         Return the result from a client method: `return ctx.export_user(me)`. See [Privacy](../privacy.md).
         """
@@ -440,6 +440,10 @@ class Context(ABC):
 
     def _is_newcomer(self, user: Object) -> bool:
         """For built-in parts: whether a local user is known to have no progress."""
+        return False
+
+    def _is_operators_export(self) -> bool:
+        """For built-in `on_export` handlers: whether they may add what is hidden from the player."""
         return False
 
     def _is_restoring(self) -> bool:

@@ -249,6 +249,6 @@ class Avatar(Entity):
             ctx.call(self, type(self).on_delete)  # nothing awaits this call, so its failure gets listed
         ctx.call(self, Avatar._remove)
 
-    def _export(self, ctx: Context) -> dict[str, Any]:
+    def _export(self, ctx: Context, for_player: bool = False) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""
-        return running.get().entities.export(self)
+        return running.get().entities.export(self, for_player=for_player)

@@ -79,11 +79,11 @@ class EntityActions(Protocol):
     def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
         """Clear the instances of a deleted user: those that it owns, and these unless another user does."""
 
-    def export_instance(self, state: Instance) -> dict[str, Any]:
-        """Return the state, entities and changed tiles of an instance."""
+    def export_instance(self, state: Instance, *, for_player: bool) -> dict[str, Any]:
+        """Return the state of an instance, and for an operator its entities and changed tiles."""
 
-    def export(self, entity: Entity) -> dict[str, Any]:
-        """Return the fields that the game has declared, except sensitive ones."""
+    def export(self, entity: Entity, *, for_player: bool) -> dict[str, Any]:
+        """Return an avatar's fields and position."""
 
     def avatar_of(self, world: str, user: Target) -> int:
         """Return the ID of a user's avatar if it has one, or 0. The user must be in the handler's

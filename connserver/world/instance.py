@@ -79,6 +79,8 @@ class Instance(Object):
         if self.owner == missing:
             self.owner = former
 
-    def _cs_export(self, ctx: Context, owner: Ref[Object]) -> dict[str, Any] | None:
+    def _cs_export(self, ctx: Context, owner: Ref[Object], for_player: bool = False) -> dict[str, Any] | None:
         """Return None if a transfer has overtaken the export."""
-        return running.get().entities.export_instance(self) if self.owner == owner else None
+        if self.owner != owner:
+            return None
+        return running.get().entities.export_instance(self, for_player=for_player)

@@ -18,6 +18,7 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import to_units
 from connserver.world import Avatar, Entity, Instance, Projectile
 from connserver.world.entity import SERVER_FIELDS
+from connserver.world.fields import visible_fields
 from connserver.world.places import split_place
 from partition.context.environment import Zones
 from partition.context.objects import with_references
@@ -33,7 +34,7 @@ from partition.kernel.handlers.effects import (
     WakeEntity,
 )
 from partition.objects.references import oid_of
-from partition.objects.schema.kinds import Kinds
+from partition.objects.schema.kinds import Kind
 
 if TYPE_CHECKING:
     from partition.context.context import RunContext
@@ -208,15 +209,20 @@ class RunEntities(Struct, gc=False):
         if named or self._zones.instances_of(world, oid_of(user)):
             self._context.add(ClearInstancesOf(world, oid_of(user), named))
 
-    def export_instance(self, state: Instance) -> dict[str, Any]:
-        """Return the state, entities and changed tiles of an instance."""
+    def export_instance(self, state: Instance, *, for_player: bool) -> dict[str, Any]:
+        """Return the state of an instance, and for an operator its entities and changed tiles."""
+        kind = self._context.plugins.kinds.of_class(type(state))
+        fields = exported_fields(state, kind, for_player=for_player)
+        if for_player:  # which entities and tiles a client sees depends on where its avatar is
+            return {"fields": fields}
         declared = state.DECLARATION
         contents = self._zones.export_contents(declared.world.name, declared.zone_named(state.named))
-        return {"fields": exported_fields(state, self._context.plugins.kinds), **contents}
+        return {"fields": fields, **contents}
 
-    def export(self, entity: Entity) -> dict[str, Any]:
-        """Return the fields that the game has declared, except sensitive ones."""
-        fields = exported_fields(entity, self._context.plugins.kinds)
+    def export(self, entity: Entity, *, for_player: bool) -> dict[str, Any]:
+        """Return an avatar's fields and position."""
+        kind = self._context.plugins.kinds.of_class(type(entity))
+        fields = exported_fields(entity, kind, for_player=for_player)
         return {"fields": fields, "map": entity.map, "position": entity.position}
 
     def avatar_of(self, world: str, user: Target) -> int:
@@ -236,13 +242,16 @@ class RunEntities(Struct, gc=False):
             )
 
 
-def exported_fields(live: Object, kinds: Kinds) -> dict[str, Any]:
-    """Return the fields that the game has declared, except sensitive ones."""
-    hidden = SERVER_FIELDS if isinstance(live, Entity) else ()
-    fields = kinds.of_class(type(live)).fields.values()
-    return {
-        each.name: getattr(live, each.name) for each in fields if not (each.sensitive or each.name in hidden)
-    }
+def exported_fields(live: Object, kind: Kind, *, for_player: bool) -> dict[str, Any]:
+    """Return the game's fields except sensitive ones. A player gets only those that their client receives."""
+    fields = kind.fields
+    names = [name for name, field in fields.items() if not field.sensitive]
+    if isinstance(live, Entity):
+        names = [name for name in names if name not in SERVER_FIELDS]
+        visible = {*visible_fields(type(live), public=True), *visible_fields(type(live), public=False)}
+    else:
+        visible = {name for name, field in fields.items() if field.shared is not None}
+    return {name: getattr(live, name) for name in names if name in visible or not for_player}
 
 
 def _id_of(target: Target) -> str:

@@ -4,6 +4,9 @@ The `on_export` handlers run on the user object and can ask for data from other 
 Those calls are taken out of the handlers' effects and listed as *pending*. For a client they are made one
 after the other, each from the continuation of the one before, so an export needs no stored state of its own.
 The command line makes them itself.
+
+Only an operator's export is complete. A player's has nothing that their client could not see anyway, besides
+what the game's own handlers return.
 """
 
 from __future__ import annotations
@@ -19,13 +22,14 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.ids import format_oid, parse_oid
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
+from partition.context.entities import exported_fields
 from partition.kernel.handlers.effects import Call
 
 if TYPE_CHECKING:
     from partition.context.context import RunContext
 
 COLLECT: Final = "cs.export"
-"""The internal method that returns `{export, pending}`."""
+"""The internal method that returns `{export, pending}` for an operator."""
 CONTINUE: Final = "cs.export.continue"
 
 Export = dict[str, Any]
@@ -45,8 +49,8 @@ def value_of(result: Any) -> Any:
 
 
 def _collect(context: Any, me: Object) -> dict[str, Any]:
-    kind = context.plugins.kind_of_user()
-    fields = {name: getattr(me, name) for name, field in kind.fields.items() if not field.sensitive}
+    for_player = not context._is_operators_export()
+    fields = exported_fields(me, context.plugins.kind_of_user(), for_player=for_player)
     data: dict[str, Any] = {}
     pending: list[Pending] = []
     for handler in context.plugins.exports:
@@ -65,10 +69,11 @@ def _collect(context: Any, me: Object) -> dict[str, Any]:
     export = {
         "user": me.named,
         "exported_at": context.now,
-        "roles": sorted(context.roles_of(me)),
         "fields": fields,
         "data": data,
     }
+    if not for_player:  # a role can mark a suspect
+        export["roles"] = sorted(context.roles_of(me))
     if payments := context._environment.people.payments(me.oid):
         export["payments"] = payments
     return {"export": outgoing(export), "pending": pending}

@@ -555,7 +555,10 @@ class Ranked(Part):
     @part.hook("rating", "on_export")
     def _export(self, ctx: Context, me: Object) -> dict[str, Any]:
         record = self._record(ctx, me.named)
-        return {**status_of(record), "deviation": record.sigma} if record else {}
+        if record is None:
+            return {}
+        hidden = {"deviation": record.sigma} if ctx._is_operators_export() else {}
+        return {**status_of(record), **hidden}
 
     @part.hook("delete-rating", "on_delete")
     def _erase(self, ctx: Context, user: str) -> None:

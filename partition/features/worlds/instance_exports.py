@@ -1,4 +1,4 @@
-"""Describes an instance for the export of its owner's data."""
+"""Describes an instance for an operator's export of its owner's data."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 MAX_ENTITIES: Final = 2_048
 MAX_TILES: Final = 16_384
-"""A larger export would exceed the handler's time limit, and the player would get none."""
+"""A larger export would exceed the handler's time limit, and the operator would get none."""
 
 
 def export_contents(core: Core, zones: ZoneRegistry, world: WorldKind, zone: str) -> dict[str, Any]:
@@ -35,7 +35,7 @@ def export_contents(core: Core, zones: ZoneRegistry, world: WorldKind, zone: str
         {
             "kind": each.DECLARATION.name,
             "position": read_route(each.route).position(now),
-            "fields": exported_fields(each, kinds),
+            "fields": exported_fields(each, kinds.of_class(type(each)), for_player=False),
         }
         for each in islice(own, MAX_ENTITIES + 1)
     ]

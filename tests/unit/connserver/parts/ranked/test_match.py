@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 from openskill.models import BradleyTerryFull
 
+from connserver.admin.players.privacy import export_user
 from connserver.parts.ranked.ratings import RatingModel
 from partition.features.administration.objects import put_object
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 from tests.support.late_handlers import catch_up
+from tests.support.operator import operator
 from tests.unit.connserver.parts.ranked.game import LOST, PLAYING, SEARCHING, UNRATED, WON, Game, changes
 
 
@@ -34,6 +36,8 @@ def test_a_duel_is_rated_once_and_listed() -> None:
     ]
     assert bob.call("game.rating")["result"] == 1342
     assert bob.call("game.export")["data"]["game.ranked.rating"]["rating"] == 1342
+    assert "deviation" not in bob.call("game.export")["data"]["game.ranked.rating"]
+    assert export_user(operator(game.world), bob.user).data["game.ranked.rating"]["deviation"] > 0
     game.check_clean()
 
 
