@@ -218,9 +218,9 @@ class LiveObjects:
         kind = self._kinds.by_class.get(type(live))
         if kind is None or not kind.transients:
             return True
-        return not (self.has_unsaved_transients(oid) or kind.fast or kind.is_tracked) and self.has_default_transients(
-            oid
-        )
+        return not (
+            self.has_unsaved_transients(oid) or kind.fast or kind.is_tracked
+        ) and self.has_default_transients(oid)
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))

@@ -58,9 +58,9 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
         None,
         ("phone", ANN, "show", {}),
         ("console", "", "connect", token),
-        ("console", "", "enter", {"name": "ann", "password": "password"}),
+        ("console", "", "enter", {"name": "ann", "password": "password", "switch": True}),
         ("laptop", "", "enter", {"name": "ann", "password": "password"}),
-        ("laptop", "", "enter", {"name": "bob", "password": NEW}),
+        ("laptop", "", "enter", {"name": "bob", "password": NEW, "switch": True}),
         ("", "", "wait", {"seconds": 31 * DAY_S}),
     ) == ["ok", ANN, ANN, ANN, BOB, 2]
     assert (tmp_path / "world").read_bytes().count(b"$argon2id$v=19$m=19456,t=2,p=1$") == 2

@@ -151,7 +151,7 @@ def test_a_program_logs_in_again_and_an_operator_assists(cluster: Cluster, tmp_p
     assert f"dora1 ({listed['user']}): all devices are signed out" in done.stderr
     password = done.stdout.strip()
     with SyncClient(*gateways, keep=tmp_path / "two", patience_s=10) as me:
-        user = me.sign_in("account.enter", name="dora1", password=password)["user"]
+        user = me.sign_in("account.enter", name="dora1", password=password, switch=True)["user"]
     assert play("two") == 3 and Kept(tmp_path / "two").login()["user"] == user
 
 

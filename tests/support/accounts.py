@@ -50,9 +50,9 @@ def register(world: TestWorld, name: str) -> Client:
 def enter(world: TestWorld, device: str, name: str, password: str = PASSWORD, address: str = "") -> str:
     """Sign a device in. Returns the user, or the code of the refusal."""
     guest = open_as(world, device, address=address)
-    reply = guest.call("account.enter", name=name, password=password)
+    reply = guest.call("account.enter", name=name, password=password, switch=True)
     if reply.get("error") == "rate_limited":
-        reply = ask(world, guest, "enter", name=name, password=password)
+        reply = ask(world, guest, "enter", name=name, password=password, switch=True)
     guest.call("logout")
     return outcome(reply)
 

@@ -38,26 +38,35 @@ class Newcomers:
         self._objects = objects
         self._dispatcher = outcomes.dispatcher
         self._sessions = sessions
+        self._unstored: set[int] = set()
+        """Newcomers during an upgrade. A primary of the previous release would let them play and keep their
+        records, so a failover must forget them."""
         sessions.joining.connect(self.remove)
         outcomes.user_changed.connect(self._on_user_changed)
 
     def __contains__(self, user: int) -> bool:
-        return _newcomer_id(user) in self._objects
+        return user in self._unstored or _newcomer_id(user) in self._objects
 
     def add(self, user: int) -> None:
         """Record that a login or an HTTP request has just created this user."""
-        # During an upgrade, a primary of the previous release could let the user play and keep the record.
-        if self._dispatcher.plugins.accounts and self._dispatcher.level >= FeatureLevel.SAFE_RULES:
+        if not self._dispatcher.plugins.accounts:
+            return
+        if self._dispatcher.level >= FeatureLevel.SAFE_RULES:
             self._objects.put(_newcomer_id(user), Newcomer())
+        else:
+            self._unstored.add(user)
 
     def remove(self, user: int) -> None:
         """Record that a user may have progress, or no longer exists."""
-        if user in self:
-            self._objects.delete(_newcomer_id(user), Newcomer.KIND)
+        self._unstored.discard(user)
+        if (oid := _newcomer_id(user)) in self._objects:
+            self._objects.delete(oid, Newcomer.KIND)
 
     def note_request(self, user: int, method: str, outcome: Outcome) -> None:
         """Remove a newcomer whose request has had an effect. `method` is "" for an HTTP route."""
-        has_effect = outcome.is_durable or outcome.deferred or self._dispatcher.store.has_unsaved_transients(user)
+        has_effect = (
+            outcome.is_durable or outcome.deferred or self._dispatcher.store.has_unsaved_transients(user)
+        )
         if has_effect and method.rpartition(".")[0] not in self._dispatcher.plugins.accounts:
             self.remove(user)
 

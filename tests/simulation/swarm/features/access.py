@@ -150,7 +150,7 @@ class Access(Feature):
     def _enter(self, customer: Customer, key: str, password: str) -> Fields:
         with Visit(self.run, customer.label) as visit:
             visit.call("login", user=player_of(key), token=key)
-            return visit.ask("account.enter", name=customer.label, password=password)
+            return visit.ask("account.enter", name=customer.label, password=password, switch=True)
 
     def _await_erasure(self, customer: Customer) -> None:
         for _ in range(ERASURE_POLLS):
