@@ -210,6 +210,7 @@ class LiveObjects:
         return not (self.has_unsaved_transients(oid) or oid in self.snapshots.too_large)
 
     def has_unsaved_transients(self, oid: int) -> bool:
+        """Whether an object's transient fields have changed since they were last saved."""
         return oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
 
     def _is_plain(self, oid: int) -> bool:
@@ -218,9 +219,9 @@ class LiveObjects:
         kind = self._kinds.by_class.get(type(live))
         if kind is None or not kind.transients:
             return True
-        return not (
-            self.has_unsaved_transients(oid) or kind.fast or kind.is_tracked
-        ) and self.has_default_transients(oid)
+        if self.has_unsaved_transients(oid) or kind.fast or kind.is_tracked:
+            return False
+        return self.has_default_transients(oid)
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))

@@ -64,9 +64,8 @@ class Newcomers:
 
     def note_request(self, user: int, method: str, outcome: Outcome) -> None:
         """Remove a newcomer whose request has had an effect. `method` is "" for an HTTP route."""
-        has_effect = (
-            outcome.is_durable or outcome.deferred or self._dispatcher.store.has_unsaved_transients(user)
-        )
+        store = self._dispatcher.store
+        has_effect = outcome.is_durable or outcome.deferred or store.has_unsaved_transients(user)
         if has_effect and method.rpartition(".")[0] not in self._dispatcher.plugins.accounts:
             self.remove(user)
 
