@@ -139,6 +139,8 @@ class Dispatcher(BaseDispatcher):
         if method.rate_hz:
             session = caller.session if method.fast and not method.attribute else 0  # an avatar has one
             credit_s = STEP_CREDIT_S if method.step_hz else 0.0
+            if method.name in self.plugins.confirmed_methods:
+                credit_s = 1 / method.rate_hz
             error = self._rates.take(
                 caller.user, method.name, method.rate_hz, now, fair_to=session, credit_s=credit_s
             )

@@ -179,8 +179,15 @@ def test_every_sign_in_checks_the_credential_and_then_asks(way: str) -> None:
     assert game.ask(guest, method, **fields | {secret: "7K2QD-M9XWA-04HNB-TR5CE"}) == refusal
     assert game.ask(guest, method, **fields) == "has_progress"
     assert not can_open(game.world, "guest", game.ann.user)
-    assert game.ask(guest, method, **fields, switch=True) == game.ann.user
+    # No time has passed, and the rate limit must still let the player's answer through.
+    assert outcome(guest.call(f"account.{method}", **fields, switch=True)) == game.ann.user
     assert can_open(game.world, "guest", game.ann.user)
+
+
+def test_only_one_call_gets_past_the_rate_limit(world: TestWorld) -> None:
+    guest = open_as(world, "guest")
+    replies = [outcome(guest.call("account.enter", name="ann", password=PASSWORD)) for _ in range(3)]
+    assert replies == ["wrong", "wrong", "rate_limited"]
 
 
 def test_a_guesser_who_must_wait_learns_nothing_from_the_question(world: TestWorld) -> None:
