@@ -65,7 +65,7 @@ class Accounts(Part):
         if guest_days is not None and guest_days <= 0:
             raise ValueError(f"accounts {name}: `guest_days` must be above 0, not {guest_days}")
         plugin.accounts.add(name)
-        plugin.confirmed_methods |= {f"{name}.enter", f"{name}.finish_reset"}  # after `has_progress`
+        plugin.confirmed_methods |= {f"{name}.{method}" for method in ("enter", "finish_reset", "connect")}
         self._records = Records(plugin, name)
         if verify_imported is None:
             self._credentials = Credentials(plugin, name, self._records)
