@@ -43,7 +43,8 @@ def earn(ctx: Context, me: Player) -> int:
 """
 SCRIPT = """\
 <script type="module">
-import { Client } from "./connserver.min.js";
+import { Client, Refused } from "./connserver.min.js";
+const confirm = () => true;  // the player agrees to leave the guest behind
 const gateways = GATEWAYS;
 OPEN
 const tell = async found => fetch("/", { method: "POST", body: JSON.stringify(found) });
