@@ -39,7 +39,7 @@ def choose_user_kind(table: PluginTable, plugins: Sequence[Plugin]) -> None:
     require_defaults(
         kind, source, f"kind {kind.name} is the kind of user objects, which are created at login"
     )
-    if not kind.reuse_names:
+    if kind.reuse_names is False:
         source.refuse(
             f"kind {kind.name} is the kind of user objects, and a deleted guest's device logs in under the "
             "same name; remove `reuse_names=False`"
