@@ -35,7 +35,7 @@ class KindDeclaration:
     source: SourceLine
     undo: UndoPolicy = "reverse"
     is_user: bool = False
-    reuse_names: bool = True
+    reuse_names: bool | None = None
     fixed: Mapping[str, Any] = field(default_factory=dict)
     search: tuple[tuple[str, ...], ...] = ()
 

@@ -26,7 +26,7 @@ from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from partition.objects.live_objects import Entries
 from partition.objects.memory import Demand, MemoryLimit
-from partition.objects.retired_names import name_retired, retired_name_id
+from partition.objects.retired_names import name_retired, retired_name_id, retires_names
 from partition.objects.schema.invisible import Part, Parts
 from partition.objects.schema.kinds import REQUIRED, USER, Kind, Kinds
 from partition.objects.shared_change import SharedChange
@@ -188,7 +188,7 @@ class Transaction(Struct, eq=False):
             self._raise_wrong_partition(oid)
         if self._exists(oid):
             raise ClientError("conflict", f"{kind.name} {named or format_oid(oid)} already exists")
-        if named and not kind.reuse_names and not is_restored and self._was_deleted(oid):
+        if named and not is_restored and retires_names(kind, self._kinds) and self._was_deleted(oid):
             raise name_retired(named)
         live = kind.make(oid, named, values)
         self._created[oid] = (kind, live)

@@ -66,7 +66,7 @@ class Profile(Object):
     claiming: list[str] = []  # the nicknames whose claims are in flight, in lower case
 
 
-@plugin.kind("chat-channel")
+@plugin.kind("chat-channel", reuse_names=True)
 class Channel(Object):
     topic: str = ""
     members: list[Member] = []
@@ -78,7 +78,7 @@ class ChannelRoom(RoomObject):
     """Delivers a channel's messages. Users join only through `chat.join`, and post through `chat.say`."""
 
 
-@plugin.kind("chat-nick")
+@plugin.kind("chat-nick", reuse_names=True)
 class Nick(Object):
     owner: Ref[Object] | None = None
     claimed_at: float = 0.0

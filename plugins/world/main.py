@@ -63,7 +63,7 @@ class Thing(Object):
     x: float = transient(0.0)
 
 
-@plugin.kind("zone")
+@plugin.kind("zone", reuse_names=True)
 class Zone(Object):
     ground: list[str] = []
 

@@ -3,7 +3,7 @@
 from connserver import Context, Object, Plugin, Refused, method, name_key
 
 
-def guild_game(kind: str = "guild", *, reuse_names: bool = False) -> Plugin:
+def guild_game(kind: str = "guild", *, reuse_names: bool | None = None) -> Plugin:
     plugin = Plugin("game", "1")
 
     @plugin.kind(kind, reuse_names=reuse_names)

@@ -186,7 +186,8 @@ class Kind(Struct, eq=False):
     """Options on which the stored objects depend; see `Plugin.kind`."""
     search: tuple[tuple[str, ...], ...] = ()
     """The paths of each index for `ctx.objects.search`."""
-    reuse_names: bool = True
+    reuse_names: bool | None = True
+    """None if the plugin has not chosen; see `partition.objects.retired_names`."""
     is_tracked: bool = False
     """Whether the changes of its objects are reported in `Store.changed_entities`."""
     visible: frozenset[str] = frozenset()

@@ -38,7 +38,7 @@ def plunder(ctx: Context, me: Player, guild: Guild, key: str, dice: int) -> None
     ctx.objects.delete(guild)
 
 
-@plugin.kind("dynasty" if "names" in EDITS else "house", reuse_names=False)
+@plugin.kind("dynasty" if "names" in EDITS else "house")
 class House(Object):
     """A guild whose name is used once. Reusing it would repeat the stamp of its founding."""
 

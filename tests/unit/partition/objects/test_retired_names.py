@@ -1,8 +1,8 @@
-"""A kind with `reuse_names=False` never gives the name of a deleted object to another."""
+"""By default, a kind never gives the name of a deleted object to another."""
 
 import pytest
 
-from connserver import Context, Object, Plugin, Refused, name_key
+from connserver import Context, Object, Plugin, Ref, Refused, RoomObject, method, name_key
 from connserver.admin.objects import delete_object
 from connserver.errors import PluginLoadError
 from partition.testing import Client, TestWorld
@@ -47,6 +47,59 @@ def test_other_kinds_and_failed_deletions_store_nothing(reuse_names: bool, fails
     ann = world.login("ann")
     found(ann, "owls")
     ann.call("guild.disband", guild="guild:owls", fails=fails)
+    assert not any(group.store.count("cs.retired") for group in world._cluster.groups)
+
+
+@pytest.mark.parametrize(
+    ("shape", "second_claim"), [("claim", "ok"), ("has data", "name_retired"), ("has members", "name_retired")]
+)
+def test_only_a_claim_reuses_its_name(shape: str, second_claim: str) -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("nick")
+    class Nick(Object):
+        owner: Ref[Object] | None = None
+        if shape == "has data":
+            bank: int = 0
+
+        @method("guild.found", create=True, target=lambda ctx, me, title: title)
+        def claim(self, ctx: Context) -> None:
+            self.owner = ctx.user
+
+        @method("nick.release", target="nick")
+        def release(self, ctx: Context) -> None:
+            ctx.objects.delete(self)
+
+    @plugin.kind("player", user=True)
+    class Player(Object):
+        if shape == "has members":
+            joined: list[Ref[Nick]] = []
+
+    ann = TestWorld([plugin]).login("ann")
+    assert found(ann, "ace") == "ok"
+    assert ann.call("nick.release", nick="nick:ace")["status"] == 0
+    assert found(ann, "ace") == second_claim
+
+
+def test_users_and_rooms_reuse_their_names() -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("player", user=True)
+    class Player(Object):
+        gold: int = 0
+
+    @plugin.room("table", kept_s=0)
+    class Table(RoomObject):
+        pot: int = 0
+
+    world = TestWorld([plugin])
+    for _ in range(2):
+        ann = world.login("ann")
+        ann.join("table")
+        ann.logout()
+        world.advance(1)
+        assert not world.all("table")
+        delete_object(operator(world), "user:ann")
     assert not any(group.store.count("cs.retired") for group in world._cluster.groups)
 
 
