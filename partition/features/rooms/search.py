@@ -28,6 +28,9 @@ MAX_REFUSALS = 8
 MAX_SCANNED_ROOMS = 256
 """The maximum number of rooms to examine for one with enough seats for a party."""
 
+GENERATED_PREFIX = "cs."
+"""Follows the kind and its colon in the names that matchmaking generates, which clients cannot create."""
+
 _LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
 """For the names of rooms. It omits the look-alikes l, 1, o and 0."""
 _NAME_LETTERS = 10
@@ -82,7 +85,7 @@ class RoomSearch:
         name = next((room for room in open_rooms if room not in refused), "")
         create = not name
         if create:
-            name = f"{find.kind}:{_random_name(self._dispatcher.random)}"
+            name = f"{find.kind}:{GENERATED_PREFIX}{_random_name(self._dispatcher.random)}"
         free, sent = self._seats(search, name) if not create else (max_members, 0)
         self._write(StoredOpening(search=find.search, kind=find.kind, room=name, free=free, sent=sent + 1))
         self._enter(msgspec.structs.replace(find.join, room=name, create=create))
