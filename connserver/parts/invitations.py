@@ -9,8 +9,6 @@ hashes it.
 
 from __future__ import annotations
 
-import secrets
-from hashlib import blake2b
 from typing import Any, Final, TypedDict
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
@@ -42,7 +40,6 @@ MAX_FIELDS_BYTES: Final = 8_192
 """Limits the fields for the room, because each of several calls copies them."""
 CHECK_INTERVAL_S: Final = 600.0
 """How often a code checks whether its room still exists."""
-_PROCESS_SECRET: Final = secrets.token_bytes(32)
 
 
 class OpenedInvitation(TypedDict):
@@ -289,9 +286,7 @@ class Invitations(Part):
 
 
 def _random_letters(ctx: Context, count: int) -> str:
-    """Return letters that cannot be predicted from earlier ones, but repeat when a test replays a step."""
-    digest = blake2b(ctx.random.randbytes(16), key=_PROCESS_SECRET, digest_size=count).digest()
-    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in digest)
+    return "".join(ctx.random.choices(ALPHABET, k=count))
 
 
 def _no_room(invitation: str) -> Refused:

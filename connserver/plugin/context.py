@@ -108,10 +108,10 @@ class Context(ABC):
     @property
     @abstractmethod
     def random(self) -> Random:
-        """A random number generator. In tests it is seeded, so every run gets the same sequence.
+        """A random number generator that players cannot predict. In tests, every run gets the same sequence.
 
-        It is Python's Mersenne Twister, which players can predict from enough of its output. Where that
-        matters, as for cards with stakes, use `secrets.SystemRandom`.
+        Each run of a handler has its own. After `seed(value)`, it gives that run the predictable numbers of
+        `random.Random(value)`.
 
         A payment has a seed of its own, so that it draws the same numbers when a restore repeats it.
         """
@@ -541,6 +541,8 @@ class Objects(ABC):
 
         The query sees changes made earlier in this handler. It is fast on indexed fields; other fields are
         compared by scanning the objects. For ranges, another order or a limit, use `query`.
+
+        Raises `TypeError` for users, rooms and other [named objects](queries.md), which need `search`.
         """
 
     @abstractmethod

@@ -46,6 +46,7 @@ from partition.features.host import Host
 from partition.group import Group
 from partition.kernel.handlers.deadline import Deadline
 from partition.kernel.handlers.effects import Background
+from partition.kernel.handlers.keyed_random import KeyedRandom
 from partition.kernel.handlers.methods import Method
 from partition.kernel.suspects import Suspects
 from partition.kernel.turn import Turn
@@ -322,7 +323,7 @@ def _dispatcher(services: WorkerServices, backup: Backup, quarantine: Quarantine
     dispatcher = Dispatcher(
         backup.store,
         services.plugins.current.table,
-        random=random.Random(),
+        random=KeyedRandom(),
         on_incident=services.incidents.record,
         observer=Observer(
             incident_prefix=f"{services.node}-{services.group}",

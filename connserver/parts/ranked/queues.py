@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from random import Random
 from statistics import fmean
 from typing import Final
 
@@ -269,11 +268,10 @@ def _match_values(ticket: Queues.Ticket) -> list[float]:
 
 
 def _draw_sides(ctx: Context, teams: list[list[Queues.Ticket]]) -> list[Pairing]:
-    """Number the teams at random. A search's ID is in the seed, because a game can seed `ctx.random`."""
-    random = Random(f"{ctx.random.random()} {teams[0][0].entrants[0]['search']}")
+    """Number the teams at random."""
     return [
         Pairing(entrant, number, ticket.since)
-        for number, team in enumerate(random.sample(teams, len(teams)))
+        for number, team in enumerate(ctx.random.sample(teams, len(teams)))
         for ticket in team
         for entrant in ticket.entrants
     ]

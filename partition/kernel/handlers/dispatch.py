@@ -24,6 +24,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS
@@ -42,7 +43,7 @@ from partition.kernel.handlers.hang_guard import HangGuard
 from partition.kernel.handlers.incidents import Incidents
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.methods import Method, MethodTable
-from partition.kernel.handlers.payments import SEED_BITS, PaymentDiffers, mark_payment
+from partition.kernel.handlers.payments import KEYED_SEED, SEED_BITS, PaymentDiffers, mark_payment
 from partition.kernel.handlers.policies import REAL_TIME, ROOM_INPUT, TIMER, Policy
 from partition.kernel.handlers.targets import NOBODY, UndeclaredKind, open_target
 from partition.kernel.signals import Signal
@@ -238,12 +239,17 @@ class BaseDispatcher(ABC):
             if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
                 self._on_slow(context.method, elapsed_s * 1000)
 
+    def new_payment_seed(self) -> int:
+        """Return a seed for `ctx.random`, from which every node draws the same numbers in a replay."""
+        seed = self.random.getrandbits(SEED_BITS)
+        return seed | KEYED_SEED if self.level >= FeatureLevel.SAFE_RULES else seed
+
     def _begin_payment(self, caller: Caller, method: Method, now: float) -> Caller:
         """Start an action of the history. For the ledger, a payment that has begun goes on."""
         action = new_payment(now, self.random, is_silent=method.payment == "refund")
         payment = caller.begun_payment
         if payment is None:
-            payment = Payment(stage="unrecorded", id=action, seed=self.random.getrandbits(SEED_BITS))
+            payment = Payment(stage="unrecorded", id=action, seed=self.new_payment_seed())
         return replace(caller, action=action, payment=payment)
 
     def _intercept(self, invocation: Invocation, context: HandlerContext) -> None:

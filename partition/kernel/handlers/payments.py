@@ -29,6 +29,8 @@ LABEL_BYTES: Final = 3
 MAX_PATH_BYTES: Final = 128
 """The steps of a longer chain, such as a method that calls itself, are not recorded."""
 SEED_BITS: Final = 63
+KEYED_SEED: Final = 1 << SEED_BITS
+"""Marks a seed for `KeyedRandom`. A stored payment without it has drawn from Python's ordinary generator."""
 FIRST_STEP: Final = b"c"
 """The path of the first step, and the end of that of any called method."""
 THEN: Final = b"t"
@@ -99,7 +101,7 @@ class Branches:
             return replace(payment, expected=None)
         if payment.seed:
             seed = int.from_bytes(_hash([payment.seed, label], 8), "big") >> (64 - SEED_BITS)
-            payment = replace(payment, seed=seed)
+            payment = replace(payment, seed=seed | payment.seed & KEYED_SEED)
         if payment.path is None or len(payment.path) >= MAX_PATH_BYTES:
             return replace(payment, path=None, expected=None)
         path = payment.path + label
