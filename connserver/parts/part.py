@@ -141,7 +141,7 @@ class Part:
         handler.__annotations__ = {
             parameter: self.__with_own_kinds(hint) for parameter, hint in hints.items()
         }
-        vars(handler).update(__wrapped__=function, __signature__=signature)
+        vars(handler).update(__wrapped__=function, __signature__=signature, _part=self)
         return handler
 
 

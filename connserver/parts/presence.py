@@ -361,7 +361,7 @@ class Presence(Part):
         self._stop_awaiting(ctx, me.named, friend)
         self._update(ctx, me, entry, online)
 
-    @part.hook("moved", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
+    @part.hook("moved", "on_join", "on_leave", "on_lost", "on_back")
     def _announce_status(self, ctx: Context, me: Object) -> None:
         online = ctx._is_present(me)
         friends = self._mutual_friends(ctx, me)

@@ -281,15 +281,6 @@ def arrived(ctx: Context, me: Object) -> None:
 
 @plugin.on_leave
 def logged_out(ctx: Context, me: Object) -> None:
-    end_session(ctx, me)
-
-
-@plugin.on_expire
-def expired(ctx: Context, me: Object) -> None:
-    end_session(ctx, me)
-
-
-def end_session(ctx: Context, me: Object) -> None:
     profile = profile_of(ctx, me)
     profile.sessions = max(0, profile.sessions - 1)
     if profile.sessions == 0:

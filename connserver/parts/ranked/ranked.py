@@ -350,7 +350,7 @@ class Ranked(Part):
         self._settle(ctx, record, record.search, outcome)
         return None
 
-    @part.hook("presence", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
+    @part.hook("presence", "on_join", "on_leave", "on_lost", "on_back")
     def _report_presence(self, ctx: Context, me: Object) -> None:
         record = self._record(ctx, me.named)
         if record and record.state == "searching":

@@ -183,7 +183,7 @@ class Rematches(Part):
                     outcome = "cancelled"
                 self._rules.settle(ctx, record, record.search, outcome)
 
-    @part.hook("leave-offer", "on_leave", "on_expire")
+    @part.hook("leave-offer", "on_leave")
     def _decline_when_gone(self, ctx: Context, me: Object) -> None:
         record = self._rules.find_record(ctx, me.named)
         if record and not ctx.online(me):
