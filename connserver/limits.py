@@ -264,7 +264,7 @@ SEARCH_PAGE_BYTES = 64 << 10
 SEARCH_TEXT_BYTES = 128
 """The part of a text that a search uses for prefixes, ranges and the order. Equality uses all of it."""
 SEARCH_COLLECTION_ITEMS = 1_000
-"""Items of one set, list or dict that a search index lists. Every replica encodes them after each write."""
+"""Items up to which a searched set, list or dict can grow. Every replica encodes them after each write."""
 SEARCH_WORDS_CHARS = 1_000
 """The part of a text in which queries and searches find words."""
 SEARCH_OPERANDS = 100

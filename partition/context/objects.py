@@ -9,6 +9,8 @@ from connserver.errors import OR_BORROW, AdvisesAsking, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Callback, Context, Objects, Target
 from connserver.plugin.results import Reply
+from connserver.plugin.rooms import RoomObject
+from connserver.plugin.state import GameState
 from connserver.protocol.ids import ObjectId, named_id, partition_of
 from connserver.protocol.names import composed
 from connserver.protocol.objects import Object
@@ -95,9 +97,7 @@ class RunObjects(Objects):
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         self._context.require_open()
-        declared = self._kind(kind)
-        if declared.name not in self._plugins.queried_kinds:
-            self._warn_if_scattered(declared)
+        declared = self._queried_kind(kind)
         for name in fields:
             require_field(declared, name)  # a name that comes from a client must not turn into a range
         return cast("list[K]", Query(self._transaction, declared, fields).by_id())
@@ -113,26 +113,35 @@ class RunObjects(Objects):
         after: tuple[Any, Target] | None = None,
     ) -> list[K]:
         self._context.require_open()
-        declared = self._kind(kind)
-        if declared.name not in self._plugins.queried_kinds:
-            self._warn_if_scattered(declared)
+        declared = self._queried_kind(kind)
         query = Query(self._transaction, declared, where or {})
         return cast("list[K]", query.page(order_by, limit, after))
 
-    def _warn_if_scattered(self, kind: Kind) -> None:
-        """Warn once of a query for named objects, which would silently miss nearly all of them."""
+    def _queried_kind(self, cls: type[Object]) -> Kind:
+        """Refuse a query for named objects, which would miss nearly all of them."""
+        kind = self._kind(cls)
         plugins = self._plugins
-        plugins.queried_kinds.add(kind.name)
-        is_created_by_name = any(
-            each.create and each.signature.me is kind.cls and not each.is_built_in
-            for each in plugins.internals.values()
+        if kind.name not in plugins.is_scattered:
+            plugins.is_scattered[kind.name] = self._is_scattered(kind)
+        if not plugins.is_scattered[kind.name]:
+            return kind
+        task = plugins.periodic_tasks.get(self._context.method.name)
+        if task is not None and self._context.me is None:
+            return kind  # it runs in every partition
+        raise TypeError(
+            f"ctx.objects.where and query see only one partition, but each {kind.name} is in the partition "
+            "of its name; use ctx.objects.search, keep references in a field, or claim a unique value as in "
+            "docs/reference/objects.md#unique-values"
         )
-        if is_created_by_name or kind.name == plugins.user_kind or kind.name in plugins.rooms:
-            warning = (
-                f"ctx.objects.where and query see only one partition, but each named {kind.name} is in the "
-                "partition of its name; keep their names in a field, or use ctx.objects.search"
-            )
-            self._context.log.warning(warning, method=self._context.method.name)
+
+    def _is_scattered(self, kind: Kind) -> bool:
+        plugins = self._plugins
+        if kind.name == plugins.user_kind or issubclass(kind.cls, RoomObject | GameState | Instance):
+            return True
+        handlers = [*plugins.internals.values(), *(route.run for route in plugins.http_routes.values())]
+        return any(
+            each.create and each.signature.me is kind.cls and not each.is_built_in for each in handlers
+        )
 
     def search(
         self,

@@ -19,7 +19,7 @@ MAX_CURSOR_CHARS: Final = 4 * SEARCH_TEXT_BYTES
 
 
 def check_searchable(kind: Kind) -> None:
-    """Raise TypeError unless all entries of a kind's `search` can be indexed."""
+    """Raise TypeError unless all entries of a kind's `search` can be indexed, and note its collections."""
     for name, path in searched_paths(kind).items():
         label = f"kind {kind.name} cannot be searched by {name!r}"
         field = kind.fields.get(path.root)
@@ -27,6 +27,8 @@ def check_searchable(kind: Kind) -> None:
             raise TypeError(f"{label}, which is transient or sensitive; use an ordinary stored field")
         if path.item_type is not None and any(name in entry[1:] for entry in kind.search):
             raise TypeError(f"{label} in this compound index; only its first field can be a collection")
+        if path.item_type is not None and not path.computed:
+            kind.searched_collections[name] = path
         for option in options_of(path.item_type or path.type):
             if not isinstance(option, Primitive | Choice) or option == Primitive("any"):
                 raise TypeError(

@@ -29,6 +29,7 @@ from partition.objects.memory import Demand, MemoryLimit
 from partition.objects.retired_names import name_retired, retired_name_id, retires_names
 from partition.objects.schema.invisible import Part, Parts
 from partition.objects.schema.kinds import REQUIRED, USER, Kind, Kinds
+from partition.objects.search.search_index import check_collection_sizes
 from partition.objects.shared_change import SharedChange
 from partition.objects.store import Store
 from partition.objects.tables.id_ranges import IdRange
@@ -433,10 +434,14 @@ class Transaction(Struct, eq=False):
             self._check_public_sizes()
         if len(changes) > ALWAYS_FITTING_OBJECTS:
             _check_size(changes)
+        has_unique = False
         for change in changes:
+            if change.kind.searched_collections:
+                check_collection_sizes(change.kind, change.live, self._store.image(change.image.oid))
             if change.kind.unique:
-                self._check_unique(changes)
-                break
+                has_unique = True
+        if has_unique:
+            self._check_unique(changes)
 
     def _finish_in_memory(self, draft: Draft) -> bool:
         """Commit the only object of most inputs and AI updates, which assign at most transient scalars.
@@ -480,6 +485,8 @@ class Transaction(Struct, eq=False):
         for draft in self.borrowed.values():
             if isinstance(draft, CopyDraft):
                 is_edited |= draft.check(known)
+                if draft.edits:
+                    check_collection_sizes(draft.kind, draft.live, draft.image)
                 draft.close()
             elif draft.transients is not None:
                 check_writable(self._kind_of(draft.live), draft)

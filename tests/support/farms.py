@@ -82,7 +82,7 @@ def add_order(ctx: Context, me: Market, ships: bool) -> list[int]:
     me.orders += 1
     if ships:
         ctx.background(ship, then=arrived)
-    return [each.orders for each in ctx.objects.where(Market, orders=me.orders)]
+    return [me.orders]
 
 @plugin.method("acres.order")
 def order(ctx: Context, me: Object, ships: bool = False) -> Reply:

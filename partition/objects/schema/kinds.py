@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 import msgpack
@@ -38,6 +38,9 @@ from partition.objects.schema.remainders import REMAINDERS
 from partition.objects.schema.translators import DROPPED, Translate
 from partition.objects.stored_form import read_fields
 from partition.objects.tracking.watched_maps import normalized
+
+if TYPE_CHECKING:
+    from partition.objects.schema.field_paths import FieldPath
 
 USER = "user"
 """The kind of user objects unless a plugin declares one."""
@@ -186,6 +189,7 @@ class Kind(Struct, eq=False):
     """Options on which the stored objects depend; see `Plugin.kind`."""
     search: tuple[tuple[str, ...], ...] = ()
     """The paths of each index for `ctx.objects.search`."""
+    searched_collections: dict[str, FieldPath] = msgspec.field(default_factory=dict)
     reuse_names: bool | None = True
     """None if the plugin has not chosen; see `partition.objects.retired_names`."""
     is_tracked: bool = False
@@ -538,6 +542,8 @@ class Kinds(Struct, eq=False):
     tracked: frozenset[type[Object]] = frozenset()
     """The classes of the kinds with `is_tracked`."""
     has_public: bool = False
+    expiring: tuple[str, ...] = ()
+    """The kinds of built-in parts that need the group's stops, although they have no timer."""
     with_instances: dict[type[Object], Kind] = msgspec.field(default_factory=dict)
     """The kinds with codecs or cached properties, whose objects hold more than plain values."""
     with_transient_constraints: frozenset[type[Object]] = frozenset()
@@ -549,6 +555,7 @@ class Kinds(Struct, eq=False):
     def __post_init__(self) -> None:
         self.tracked = frozenset(cls for cls, kind in self.by_class.items() if kind.is_tracked)
         self.has_public = any(kind.public for kind in self.by_class.values())
+        self.expiring = tuple(kind.name for cls, kind in self.by_class.items() if hasattr(cls, "_cs_expires"))
         self.with_instances = {cls: kind for cls, kind in self.by_class.items() if kind.codecs or kind.cached}
         self.with_transient_constraints = frozenset(
             cls for cls, kind in self.by_class.items() if any(each.transient for each in kind.constrained)

@@ -12,16 +12,15 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain, islice, zip_longest
+from itertools import chain, zip_longest
 from typing import Any, Final, TypeAlias, TypedDict
 
 import msgspec
 
-from connserver import telemetry
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_COLLECTION_ITEMS
-from connserver.protocol.ids import PARTITIONS, format_oid, partition_of
+from connserver.protocol.ids import PARTITIONS, partition_of
 from connserver.protocol.objects import Object
 from partition.objects.schema.field_paths import FieldPath, field_path, items_in
 from partition.objects.schema.kinds import Kind
@@ -45,8 +44,6 @@ WORK_ROW_BYTES: Final = 256
 
 _NO_ROW: Final = pack_keys([])
 _UNREADABLE: Final = (PluginLoadError, msgspec.DecodeError, ValueError, TypeError, RecursionError)
-
-limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 
 
 class SearchIndex:
@@ -157,7 +154,7 @@ class SearchIndex:
 
     def _row_with_collections(self, oid: int, fields: dict[str, Any]) -> Row:
         values = {name: path.read(fields) for name, path in self.paths.items()}
-        items = {name: self._encode_items(oid, name, values[name]) for name in self.collections}
+        items = {name: sorted(set(map(encoded, items_in(values[name])))) for name in self.collections}
         row = []
         for first, *others in self.orders:
             suffix = b"".join(encoded(values[name]) for name in others) + oid.to_bytes(ID_BYTES)
@@ -166,16 +163,6 @@ class SearchIndex:
             else:
                 row.append(encoded(values[first]) + suffix)
         return row
-
-    def _encode_items(self, oid: int, path: str, collection: Any) -> list[bytes]:
-        items = items_in(collection)
-        if len(items) > SEARCH_COLLECTION_ITEMS:
-            reason = (
-                f"searches find only the first {SEARCH_COLLECTION_ITEMS} items of {self.kind.name}.{path}; "
-                "store each item as an object, and search those"
-            )
-            limited_log.warning("search.truncated", object=format_oid(oid), reason=reason)
-        return sorted(set(map(encoded, islice(items, SEARCH_COLLECTION_ITEMS))))
 
     def _fields_of(self, image: Image) -> dict[str, Any]:
         if image.schema == self.kind.schema and not self._is_translated:
@@ -231,6 +218,22 @@ class SearchIndex:
 def searched_paths(kind: Kind) -> dict[str, FieldPath]:
     """Resolve the paths in a kind's `search`. Raises TypeError."""
     return {name: field_path(kind, name) for name in chain.from_iterable(kind.search)}
+
+
+def check_collection_sizes(kind: Kind, live: Object, former: Image | None) -> None:
+    """Raise ValueError if a searched collection grows beyond the limit.
+
+    One that was larger before its kind searched it is indexed whole, and can still change or shrink.
+    """
+    for name, path in kind.searched_collections.items():
+        size = len(items_in(path.read(live.__dict__)))
+        if size <= SEARCH_COLLECTION_ITEMS:
+            continue
+        if former is None or size > len(items_in(path.read(kind.read(former)))):
+            raise ValueError(
+                f"kind {kind.name}: {name!r} would have {size} items, but a collection in `search` can have "
+                f"at most {SEARCH_COLLECTION_ITEMS}; store each item as an object, and search those"
+            )
 
 
 def _untyped_paths(kind: Kind) -> dict[str, FieldPath]:

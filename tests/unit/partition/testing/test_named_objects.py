@@ -91,9 +91,29 @@ def test_the_cause_of_a_failure_is_in_the_test_s_log(caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.parametrize("kind", ["village", "guild", "player", "hall", "crop"])
-def test_only_the_first_query_for_named_objects_warns(kind: str) -> None:
+def test_a_query_for_named_objects_is_refused(kind: str) -> None:
     world = TestWorld([plugin])
     for _ in range(2):
-        assert world.login("ann").call("game.count", kind=kind)["status"] == 0
-    warnings = [text for _, text, _ in world.logged if f"each named {kind}" in text]
-    assert len(warnings) == (0 if kind == "crop" else 1)
+        reply = world.login("ann").call("game.count", kind=kind)
+        if kind == "crop":
+            assert reply["status"] == 0
+        else:
+            assert "use ctx.objects.search" in world.incidents[reply["incident"]]
+
+
+def test_work_in_each_partition_can_query_users() -> None:
+    game = Plugin("game", "1")
+
+    @game.kind("visitor", user=True)
+    class Visitor(Object):
+        is_seen: bool = False
+
+    @game.every(hz=1, kind=Visitor)
+    def visit(ctx: Context) -> None:
+        for visitor in ctx.objects.where(Visitor, is_seen=False):
+            visitor.is_seen = True
+
+    world = TestWorld([game])
+    ann, bob = world.login("ann"), world.login("bob")
+    world.advance(2)
+    assert world.fields(ann)["is_seen"] and world.fields(bob)["is_seen"]

@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, method
-from connserver.errors import PluginLoadError
+from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import SEARCH_COLLECTION_ITEMS, SEARCH_OPERANDS
+from connserver.protocol.ids import format_oid, parse_oid
 from connserver.protocol.titles import words_of
 from partition.loading.assembly import assemble
+from partition.objects.schema.kinds import NAME
 from partition.objects.search import sorted_keys
 from partition.objects.search.search_index import SearchIndex
 from partition.testing import TestWorld
@@ -211,11 +213,35 @@ def test_signs_and_emoji_are_not_part_of_a_word(world, title, text, is_found):
     assert (clan in reply["items"]) == is_found
 
 
-def test_an_oversized_collection_is_reported(world, caplog):
-    clan = world.create("clan", tags=[], wins=list(range(SEARCH_COLLECTION_ITEMS + 1)))
-    where = {"wins has": SEARCH_COLLECTION_ITEMS - 1}
-    assert world.login("ann").call("clans.search", where=where)["items"] == [clan]
-    assert "search.truncated" in caplog.text
+@pytest.mark.parametrize("is_elsewhere", [False, True])
+def test_a_searched_collection_cannot_outgrow_the_limit_but_a_larger_one_stays_usable(is_elsewhere):
+    def version(search):
+        plugin = game(search)
+        (clan_kind,) = (declared.cls for declared in plugin.kinds)
+
+        @plugin.method("clans.win")
+        def win(ctx: Context, me: Object, clan: clan_kind, drops: int = 0):
+            del clan.wins[:drops]
+            clan.wins.append(-1)
+
+        return plugin
+
+    world = TestWorld([version(["level"])])
+    ann = world.login("ann")
+    near = world.login("bob", apart_from=ann) if is_elsewhere else ann
+    large, full = (format_oid(parse_oid(near.oid) ^ bit) for bit in (1, 2))  # named, so they can be borrowed
+    world.overwrite(
+        large, "clan", 1, {NAME: "a", "tags": [], "wins": list(range(2 * SEARCH_COLLECTION_ITEMS))}
+    )
+    world.overwrite(full, "clan", 1, {NAME: "b", "tags": [], "wins": [-2] * (SEARCH_COLLECTION_ITEMS - 1)})
+    world.use([version(["level", "wins"])])
+    assert ann.call("clans.search", where={"wins has": 2 * SEARCH_COLLECTION_ITEMS - 1})["items"] == [large]
+    assert ann.call("clans.win", clan=large, drops=1)["status"] == 0
+    assert ann.call("clans.win", clan=full)["status"] == 0
+    for clan in (large, full):
+        assert "at most 1000" in world.incidents[ann.call("clans.win", clan=clan)["incident"]]
+    with pytest.raises(ClientError, match="at most 1000"):
+        world.create("clan", tags=[], wins=[0] * (SEARCH_COLLECTION_ITEMS + 1))
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,9 @@
 """Nothing gets around a loan: neither a query, nor a read of tiles, nor another loan's write-back."""
 
 from connserver import Context, Object, Plugin, Ref
-from connserver.protocol.ids import parse_oid
+from connserver.protocol.ids import format_oid, parse_oid
 from partition.messages.operations import Address, WriteBack
+from partition.objects.schema.kinds import NAME
 from tests.unit.partition.features.transactions.market import lent, start
 from tests.unit.partition.features.worlds.yard import Yard
 
@@ -21,8 +22,8 @@ def test_the_write_back_of_an_earlier_loan_does_not_end_a_later_one():
 def test_a_query_waits_for_a_lent_object_that_does_not_match_yet():
     plugin = Plugin("court", "1.0")
 
-    @plugin.kind("player", index=["title"])
-    class Player(Object):
+    @plugin.kind("noble", index=["title"])
+    class Noble(Object):
         title: str = ""
 
     @plugin.kind("herald")
@@ -30,21 +31,23 @@ def test_a_query_waits_for_a_lent_object_that_does_not_match_yet():
         pass
 
     @plugin.method("court.crown")
-    def crown(ctx: Context, me: Player, heir: Player):
+    def crown(ctx: Context, me: Object, heir: Noble):
         heir.title = "king"
 
     @plugin.internal
     def count_kings(ctx: Context, me: Herald):
-        return len(ctx.objects.where(Player, title="king"))
+        return len(ctx.objects.where(Noble, title="king"))
 
     @plugin.method("court.ask")
-    def ask(ctx: Context, me: Player, herald: Ref[Herald]):
+    def ask(ctx: Context, me: Object, herald: Ref[Herald]):
         return ctx.call(herald, count_kings)
 
     world, ann, bob = start(plugins=[plugin])
     eve, herald = world.login("eve", apart_from=ann), world.create(Herald, near=bob)
+    heir = format_oid(parse_oid(bob.oid) ^ 1)  # a named object in the herald's partition
+    world.overwrite(heir, "noble", 1, {NAME: "heir", "title": ""})
     with world.hold(ann.group):
-        ann.start("court.crown", heir=bob)
+        ann.start("court.crown", heir=heir)
         kings = eve.start("court.ask", herald=herald)
     assert kings()["result"] == 1
 

@@ -39,8 +39,7 @@ def set_pin(ctx: Context, me: Locker, pin: str = "sesame", number: int = 0):
 
 @lockers.on_delete
 def clear_locker(ctx: Context, user: str):
-    for locker in ctx.objects.where(Locker):
-        ctx.objects.delete(locker)
+    ctx.objects.delete(format_oid(named_id("user", user) ^ 1))
 
 
 @pytest.fixture

@@ -49,9 +49,10 @@ def second(*, up: bool = True) -> Plugin:
         me.gold = gold
         return {"gold": me.gold, "silver": me.silver}
 
-    @plugin.method("purse.rich")
-    def rich(ctx: Context, me: Player, gold: int) -> dict[str, int]:
-        return {"count": len(ctx.objects.where(Player, gold=gold))}
+    @plugin.every(hz=1, kind=Player)
+    def report(ctx: Context) -> None:
+        for player in ctx.objects.where(Player, gold=1):
+            ctx.log.info(player.named)
 
     if up:
 
@@ -84,7 +85,8 @@ def test_objects_migrate_to_a_new_version_and_back(world: TestWorld) -> None:
     assert coins(ann, 12) == 12 and coins(bob, 30) == 30
     world.use([second()])
     assert world.schemas("player") == {1}, "objects migrate when they are written, not before"
-    assert ann.call("purse.rich", gold=1)["count"] == 1, "an index sees them in the new schema"
+    world.advance(2)
+    assert {text for _, text, _ in world.logged} == {"ann"}, "an index sees them in the new schema"
     assert coins(ann, 5) == 17
     assert world.schemas("player") == {1, 2}
     assert world.fields(bob) == {"gold": 3, "silver": 0, "mood": "glad"}, "transient fields go along"

@@ -207,20 +207,19 @@ class Card:
 def test_nested_fields_and_prefixes_see_the_handler_s_changes() -> None:
     game = Plugin("game", "1")
 
-    @game.kind("player", user=True)
-    class Player(Object):
-        card: Card | None = None
+    @game.kind("deck")
+    class Deck(Object):
+        card: Card
 
     @game.method("cards.find")
     def find(ctx: Context, me: Object) -> list[int]:
-        me.card.title = "Owl"
-        wanted = {"card.title starts": "oW", "named": "ann"}, {"card.title starts": "f"}, {"card.level >": 1}
-        return [len(ctx.objects.query(Player, where=where, order_by="card.level")) for where in wanted]
+        ctx.objects.where(Deck)[0].card.title = "Owl"
+        wanted = {"card.title starts": "oW", "named": ""}, {"card.title starts": "f"}, {"card.level >": 1}
+        return [len(ctx.objects.query(Deck, where=where, order_by="card.level")) for where in wanted]
 
     world = TestWorld([game])
-    world.put(ann := world.login("ann"), card=Card("Fox", 1))
+    world.create(Deck, near=(ann := world.login("ann")), card=Card("Fox", 1))
     assert ann.call("cards.find")["result"] == [1, 0, 0]
-    assert ["ctx.objects.search" in text for _, text, _ in world.logged] == [True]
 
 
 def test_an_interrupted_sort_continues_and_follows_changes(monkeypatch: pytest.MonkeyPatch) -> None:
