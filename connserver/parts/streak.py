@@ -25,12 +25,15 @@ class Streak(Part):
             if days := daily.claim(ctx, me):
                 ctx.tell(me, "daily.reward", gold=10 * min(days, 7))
 
-    After a change of the schedule, a player can claim again once the period of their last claim has ended,
-    and keeps the streak. The stored kind is `NAME-streak`.
+    An outage or maintenance breaks no streak: it [extends the time](clocks.md#stops-and-expiry) for the next
+    claim. After a change of the schedule, a player can claim again once the period of their last claim has
+    ended, and keeps the streak. The stored kind is `NAME-streak`.
     """
 
     @part.kind("streak", index=["player"], undo="skip")
     class _Claims(Object):
+        _cs_expires = True
+
         player: str
         last: float = 0.0  # the start of the last period that was claimed
         until: float = 0.0  # the end of that period, by the schedule of that time
@@ -68,6 +71,9 @@ class Streak(Part):
         has_schedule_changed = start != claimed_period or end != schedule.next(claimed_period)
         if has_schedule_changed and ctx.now < end + (end - start):
             is_consecutive = True  # by the old schedule, the player is in time
+        stopped_s = ctx._stopped_s(end)
+        if stopped_s and ctx.now < schedule.next(schedule.next(claimed_period)) + stopped_s:
+            is_consecutive = True  # time in which the player could not come extends the next period
         claims.count = claims.count + 1 if is_consecutive else 1
         claims.last = period
         claims.until = schedule.next(period)

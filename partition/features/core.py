@@ -80,7 +80,11 @@ class Core:
 
         self.ticks = Ticks(host.crash_guard, host.stopwatch)
         self.scans = Scans(store, turn)
-        self.stops = Stops(objects, self.first_partition, lambda: any(map(store.count, EXPIRING_KINDS)))
+        self.stops = Stops(
+            objects,
+            self.first_partition,
+            lambda: any(map(store.count, EXPIRING_KINDS + dispatcher.plugins.kinds.expiring)),
+        )
         self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
         self.rooms = RoomRegistry(objects, self.scans, self.stops)
         self.rounds = Rounds(objects, self.first_partition)
