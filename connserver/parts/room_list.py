@@ -13,13 +13,14 @@ from connserver import ClientError, Context, Object, Plugin, Ref, Reply, Result,
 from connserver.parts import part
 from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
+from connserver.plugin.values import outgoing_fields
 from connserver.protocol.model import pack
 
 MAX_ROOMS: Final = 10_000
 MAX_LIST_BYTES: Final = 700_000
 """The total size of all entries in bytes, with which the list fits into an object (1 MiB)."""
 MAX_ENTRY_BYTES: Final = 16_000
-"""Larger entries are not listed, because they would evict too many others."""
+"""Larger entries are refused, because they would evict too many others."""
 MAX_PAGE_ROOMS: Final = 100
 PROBE_INTERVAL_S: Final = 60.0
 PROBE_BATCH_SIZE: Final = 100
@@ -60,7 +61,7 @@ class RoomList(Part):
     following page, or 0 on the last page. `only` filters on the field named by `by`, as in `only="duel"`.
 
     The list holds 10,000 rooms, or fewer if the data averages more than 70 bytes per room. When it is full, a
-    new room replaces the oldest. A room with more than 16,000 bytes of data is not listed. A room that ends
+    new room replaces the oldest. `show` fails with more than 16,000 bytes of data. A room that ends
     without `hide` disappears some minutes later. The stored kinds are `NAME-rooms` and `NAME-stamp`.
     """
 
@@ -88,6 +89,11 @@ class RoomList(Part):
         """Add a room to the list, or replace its data. The private rooms of `Invitations` are ignored."""
         if ctx._is_private(room):
             return
+        if (size := self._size(room.named, outgoing_fields(about, "an argument"))) > MAX_ENTRY_BYTES:
+            raise ValueError(
+                f"{self.name}.show: the data of {room.named} has {size} bytes, and the limit is "
+                f"{MAX_ENTRY_BYTES}; list only what players choose a room by"
+            )
         ctx.call(self._rooms(ctx), self._put, room=room.named, about=about, sent_at=ctx.now)
 
     def hide(self, ctx: Context, room: RoomObject) -> None:
@@ -108,9 +114,6 @@ class RoomList(Part):
         if not self._stamps.accept(ctx, sent_at, room):
             return
         self._reindex(me)
-        if about is not None and (size := self._size(room, about)) > MAX_ENTRY_BYTES:
-            ctx.log.warning("a room has too much data to be listed", list=self.name, room=room, bytes=size)
-            about = None
         if about is None:
             self._drop(me, room)
             return

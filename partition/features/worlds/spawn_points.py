@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from connserver.world.declarations import WorldDeclaration
 from connserver.world.entity import SERVER_FIELDS
-from connserver.world.maps import MapError, MapWarning
+from connserver.world.maps import MapError
 from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, Spawn
 from connserver.world.maps.problems import Problems
 from partition.declared.world_table import EntityKind, SpawnPoint, WorldKind
@@ -17,12 +16,11 @@ from partition.objects.schema.kinds import MISFIT_ERRORS, REQUIRED, Kind
 
 
 def read_spawn_points(
-    world: WorldDeclaration, kinds: Sequence[EntityKind]
+    world: WorldDeclaration, kinds: Sequence[EntityKind], *, is_running: bool
 ) -> dict[str, tuple[SpawnPoint, ...]]:
     """Return each map's spawn points from left to right. Raises PluginLoadError."""
     by_name = _by_any_name(kinds)
     problems = Problems()
-    buried = Problems()
 
     def read(map_name: str) -> Iterator[SpawnPoint]:
         tiles = world.maps[map_name]
@@ -34,9 +32,9 @@ def read_spawn_points(
             is_buried = tiles.floor_at(shape.center).nearest_free(x, y) is None
             if not (0 <= x < tiles.width and 0 <= y < tiles.height):
                 problems.add(f"{label}: it is outside the map; move it")
-            elif is_buried:
-                # No error, because a stored map must load even if an upgrade makes more of it solid.
-                buried.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
+            elif is_buried and not is_running:
+                # A stored map must load even if an upgrade makes more of it solid.
+                problems.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
             offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
             fields = _fields(offered, kind.kind, label, problems)
             yield SpawnPoint(
@@ -45,11 +43,7 @@ def read_spawn_points(
 
     points = {name: tuple(sorted(read(name), key=lambda point: point.x)) for name in world.maps}
     if problems:
-        world.source.refuse(f"world {world.name}: {problems}" + (f" (Warning: {buried})" if buried else ""))
-    if buried:
-        warnings.warn_explicit(
-            f"world {world.name}: {buried}", MapWarning, world.source.file, world.source.line
-        )
+        world.source.refuse(f"world {world.name}: {problems}")
     return points
 
 

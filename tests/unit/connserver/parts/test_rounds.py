@@ -185,9 +185,10 @@ def test_large_entries_neither_empty_nor_overfill_the_list() -> None:
     for number in range(90):
         world.login(f"u{number}").join(f"match:{number}", about="😀" * 3_500)
     ann = world.login("ann")
-    ann.join("match:huge", about="x" * 60_000)
-    assert names_of(ask(ann, count=2)) == ["match:89", "match:88"]
     world.check()
+    reply = ann.call("room.join", room="match:huge", about="x" * 60_000)
+    assert "the limit is 16000" in world.incidents[reply["incident"]]
+    assert names_of(ask(ann, count=2)) == ["match:89", "match:88"]
 
 
 def test_a_full_list_evicts_the_oldest_room(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,8 @@ import pytest
 from connserver import Context, Plugin, method
 from connserver.errors import PluginLoadError
 from connserver.world import Avatar, Entity, MapObject, TileMap, World
-from connserver.world.maps import MapWarning
 from connserver.world.maps.contents import Contents
+from partition.loading.assembly import assemble
 from partition.testing import TestWorld
 
 
@@ -147,17 +147,16 @@ def test_an_avatar_leaves_a_new_wall(walls, goal, by_key):
     assert ann.me["x"] == pytest.approx(goal, abs=1)
 
 
-def test_a_spawn_point_that_a_wall_buries_keeps_its_entity_and_spawns_no_other():
+def test_a_spawn_point_that_a_wall_buries_is_refused_unless_its_map_already_runs():
     def forest(solid, *columns):
         trees = [MapObject(1, "", "tree", "", x, 0, 1, 1) for x in columns]
         return TileMap(Contents(40, 1, solid.ljust(40, b"\0"), bytes(40), objects=trees))
 
     world, _ = play(forest(b"", 1))
-    (tree,) = world.all("tree")
-    with pytest.warns(MapWarning, match="2 problems.*deep inside a wall"):
+    with pytest.raises(PluginLoadError, match=r"2 problems.*deep inside a wall"):
         world.use([game(forest(b"\1" * 15, 1, 2))])
-    world.advance(1)
-    assert list(world.all("tree")) == [tree]
+    stored = game(forest(b"\1" * 15, 1, 2))
+    assert assemble([stored], running=[stored.name]).worlds
 
 
 def test_all_faulty_spawn_points_are_reported_together():
