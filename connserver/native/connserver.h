@@ -177,6 +177,8 @@ typedef struct cs_kind {
     const char *name;
     const cs_field *fields;
     uint32_t field_count;
+    uint32_t reserved;
+    uint64_t reuse_names; /* 1: a new object can have a deleted one's name; also if `size` ends before this */
 } cs_kind;
 
 typedef struct cs_argument {

@@ -30,6 +30,8 @@ struct HostFailed : std::exception {
 struct Object {
     static constexpr const char *kind = "";
     static constexpr std::uint32_t schema = 1;
+    /// Whether a new object can have a deleted one's name; see docs/reference/objects.md#deleted-names.
+    static constexpr bool reuse_names = false;
     /// The 64-bit id, and the name whose hash it is: the login name for a user object; "" without a name.
     std::uint64_t oid = 0;
     std::string named;

@@ -174,7 +174,7 @@ public:
     /// Declare a struct as a kind of object.
     template <class K> void kind() {
         auto &made = kinds_.emplace_back();
-        made.table = {sizeof(cs_kind), K::schema, K::kind, nullptr, 0};
+        made.table = {sizeof(cs_kind), K::schema, K::kind, nullptr, 0, 0, K::reuse_names};
         K fresh;
         auto field = [&](const char *name, auto &value, std::uint32_t flags = 0) {
             using T = std::decay_t<decltype(value)>;
@@ -212,8 +212,8 @@ public:
         made.where_ = std::move(packed.out);
         return made;
     }
-    /// Declare methods that run on the user object after a session of the user began (on_join), ended by a
-    /// logout or kick (on_leave), or was lost and not resumed in time (on_expire).
+    /// Declare methods that run on the user object after a session of the user began (on_join) or ended
+    /// (on_leave). If a session was lost and not resumed in time, an on_expire runs instead of on_leave.
     template <class F> void on_join(std::string name, F function) { add(CS_ON_JOIN, std::move(name), std::move(function), {}); }
     template <class F> void on_leave(std::string name, F function) { add(CS_ON_LEAVE, std::move(name), std::move(function), {}); }
     template <class F> void on_expire(std::string name, F function) { add(CS_ON_EXPIRE, std::move(name), std::move(function), {}); }

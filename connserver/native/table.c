@@ -96,7 +96,8 @@ static PyObject *read_kind(const void *item, PyObject *operations) {
     const cs_kind *kind = item;
     return TUPLE(text("the name of a kind", kind->name, 0), number(kind->schema),
                  list("the fields of a kind", kind->fields, kind->field_count, MAX_FIELDS, sizeof(cs_field),
-                      read_field, operations));
+                      read_field, operations),
+                 PyBool_FromLong(kind->size < sizeof(cs_kind) || kind->reuse_names));
 }
 
 static PyObject *read_argument(const void *item, PyObject *operations) {
@@ -179,7 +180,7 @@ PyObject *read_plugin(const cs_plugin *plugin, PyObject *operations) {
                                            "sizeof(cs_plugin)");
     }
     return TUPLE(text("the plugin's name", plugin->name, 0), text("the plugin's version", plugin->version, 0),
-                 list("the plugin's kinds", plugin->kinds, plugin->kind_count, MAX_KINDS, sizeof(cs_kind),
+                 list("the plugin's kinds", plugin->kinds, plugin->kind_count, MAX_KINDS, offsetof(cs_kind, reuse_names),
                       read_kind, operations),
                  list("the plugin's methods", plugin->methods, plugin->method_count, MAX_METHODS,
                       sizeof(cs_method), read_method, operations),

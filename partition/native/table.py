@@ -32,8 +32,8 @@ Run: TypeAlias = Callable[[Any, int, bytes], Any]
 
 FieldRow: TypeAlias = tuple[bytes, bytes, int, bytes, bool]
 """Name, type, flags, packed default, and whether there is a default."""
-KindRow: TypeAlias = tuple[bytes, int, list[FieldRow]]
-"""Name, schema and fields."""
+KindRow: TypeAlias = tuple[bytes, int, list[FieldRow], bool]
+"""Name, schema, fields and `reuse_names`."""
 ArgumentRow: TypeAlias = tuple[bytes, bytes, bytes, bool]
 """Name, type, packed default, and whether there is a default."""
 MethodRow: TypeAlias = tuple[bytes, int, int, bytes, list[ArgumentRow], list[bytes], float, bytes, Run]
@@ -156,7 +156,7 @@ def _add_kind(plugin: Plugin, row: KindRow, classes: dict[str, type[Object]]) ->
         if flags & UNIQUE:
             unique.append(field)
     cls = type(name or "kind", (Object,), body)
-    plugin.kind(name, schema=row[1], index=indexed, unique=unique)(cls)
+    plugin.kind(name, schema=row[1], index=indexed, unique=unique, reuse_names=row[3] or None)(cls)
     plugin.kinds[-1] = replace(plugin.kinds[-1], source=plugin.source)
     classes[name] = cls
 

@@ -46,6 +46,7 @@ struct Thing : cs::Object {
 
 struct Zone : cs::Object {
     static constexpr const char *kind = "zone";
+    static constexpr bool reuse_names = true;
     std::vector<std::string> ground;
     template <class F> void fields(F &field) { field("ground", ground); }
 };

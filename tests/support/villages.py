@@ -20,7 +20,7 @@ def village_game(rule: Callable[[Any, Context], Any] = admits_guests, *, schema:
     class Player(Object):
         wood: int = shared(0)
 
-    @plugin.kind("village" if schema == 1 else "town", schema=schema)
+    @plugin.kind("village" if schema == 1 else "town", schema=schema, reuse_names=True)
     class Village(Object):
         wood: int = shared(0)
         news: list[str] = shared([])

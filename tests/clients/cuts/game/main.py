@@ -85,7 +85,7 @@ def remove(ctx: Context, me: Player, player: Ref[Player], name: str, farewell: s
     ctx.room(name).leave(player)
 
 
-@plugin.kind("village")
+@plugin.kind("village", reuse_names=True)
 class Village(Object):
     version: int = shared(0)
     slots: dict[str, int] = shared({})

@@ -11,7 +11,7 @@ from .release import EDITS
 LOT_INDEXES = ["gold", "seller", ("seller", "gold")] if "gems" in EDITS else ["gold", "seller"]
 
 
-@plugin.kind("clan" if "names" in EDITS else "guild", schema=SCHEMA, search=["gold"])
+@plugin.kind("clan" if "names" in EDITS else "guild", schema=SCHEMA, search=["gold"], reuse_names=True)
 class Guild(Holder):
     def listing(self, ctx: Context) -> list[Any]:
         return [self.gold, str(self.ref)]

@@ -7,7 +7,7 @@ from connserver import Context, method, shared
 from .ledger import SCHEMA, WORTH, Holder, Player, add_estate, plugin, stamp, take_estate, transfer
 
 
-@plugin.kind("village", schema=SCHEMA)
+@plugin.kind("village", schema=SCHEMA, reuse_names=True)
 class Village(Holder):
     gold: int = shared(0)
     worth: int = shared(WORTH)

@@ -87,7 +87,7 @@ static cs_field fields[] = {
     {sizeof(cs_field), 0, "gold", "integer", {"\x05", 1}},
     {sizeof(cs_field), 0, "friends", "list of reference", {"\x90", 1}},
 };
-static cs_kind kinds[] = {{sizeof(cs_kind), 2, "purse", fields, 2}};
+static cs_kind kinds[] = {{sizeof(cs_kind), 2, "purse", fields, 2, 0, 0}};
 static cs_argument arguments[] = {{sizeof(cs_argument), 0, "what", "integer", {0, 0}}};
 static const char *roles[] = {"builder", NULL};
 static cs_method methods[] = {

@@ -51,7 +51,8 @@ def test_other_kinds_and_failed_deletions_store_nothing(reuse_names: bool, fails
 
 
 @pytest.mark.parametrize(
-    ("shape", "second_claim"), [("claim", "ok"), ("has data", "name_retired"), ("has members", "name_retired")]
+    ("shape", "second_claim"),
+    [("claim", "ok"), ("has data", "name_retired"), ("has members", "name_retired")],
 )
 def test_only_a_claim_reuses_its_name(shape: str, second_claim: str) -> None:
     plugin = Plugin("game", "1")
@@ -96,7 +97,7 @@ def test_users_and_rooms_reuse_their_names() -> None:
     for _ in range(2):
         ann = world.login("ann")
         ann.join("table")
-        ann.logout()
+        ann.call("logout")
         world.advance(1)
         assert not world.all("table")
         delete_object(operator(world), "user:ann")

@@ -27,7 +27,7 @@ class Player(Object):
     gold: int = 0
 
 
-@plugin.kind("stall")
+@plugin.kind("stall", reuse_names=True)
 class Stall(Object):
     pass
 
