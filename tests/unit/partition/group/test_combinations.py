@@ -21,7 +21,7 @@ class Person(Object):
     gold: int = 100
 
 
-@plugin.kind("boss")
+@plugin.kind("boss", reuse_names=True)
 class Boss(Object):
     hp: int = transient(100)
     wounds: int = 0

@@ -119,6 +119,8 @@ CS_EXPORT const cs_plugin *connserver_plugin(const cs_host *table) {
     FAULT("kinds") plugin.kind_count = 1u << 30;
     FAULT("nokinds") plugin.kinds = NULL;
     FAULT("unaligned") plugin.methods = (const cs_method *)((const char *)methods + 1);
+    FAULT("reusing") kinds[0].reuse_names = 1;
+    FAULT("shorter") kinds[0].size = offsetof(cs_kind, reuse_names);
     FAULT("stride") kinds[0].size = 16;
     FAULT("strides") methods[1].size = sizeof(cs_method) + 8;
     FAULT("norun") methods[1].run = NULL;

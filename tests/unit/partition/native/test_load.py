@@ -91,6 +91,15 @@ def test_an_invalid_table_is_refused_with_the_reason(
     assert "partition" not in str(caught.value)
 
 
+@pytest.mark.parametrize("variant", ["reusing", "shorter"])
+def test_a_kind_reuses_names_if_it_says_so_or_cannot_choose(
+    hostile: Path, plugin: Plugin, monkeypatch: pytest.MonkeyPatch, variant: str
+) -> None:
+    assert plugin.kinds[0].reuse_names is None
+    monkeypatch.setenv("FAULT", variant)
+    assert load_plugin(hostile).kinds[0].reuse_names is True
+
+
 def test_a_table_of_an_earlier_version_has_no_rooms(
     hostile: Path, plugin: Plugin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
