@@ -360,6 +360,11 @@ class Ranked(Part):
                 news = {key: value for key, value in entrant.items() if key in ("online", "avoided")}
                 self._call_queue(ctx, record, self._queues.set_online, sent_at=ctx.now, **news)
 
+    @part.hook("presence", "on_expire")
+    def _keep_ticket(self, ctx: Context, me: Object) -> None:
+        """Only pause the ticket, which has its own expiry, so that an outage costs nobody their place."""
+        self._report_presence(ctx, me)
+
     @part.hook("leave-queue", "on_leave")
     def _cancel_at_logout(self, ctx: Context, me: Object) -> None:
         record = self._record(ctx, me.named)
