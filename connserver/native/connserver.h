@@ -194,7 +194,7 @@ enum {
     CS_INTERNAL = 2,  /* called by plugins and timers; its name has no dot, and callers use "plugin.name" */
     CS_EVERY = 3,     /* runs periodically in each partition that has objects of `kind`; `me` is 0 */
     CS_ON_JOIN = 4,   /* runs on the user object after a session of the user began */
-    CS_ON_LEAVE = 5,  /* runs on the user object after a logout or a kick by an operator */
+    CS_ON_LEAVE = 5,  /* runs on the user object when a session ends; CS_ON_EXPIRE replaces it for an expiry */
     CS_ON_EXPIRE = 6  /* runs on the user object after a lost session was not resumed in time */
 };
 
