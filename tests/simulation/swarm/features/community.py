@@ -6,7 +6,7 @@ from collections import Counter
 from functools import partial
 from typing import Any
 
-from connserver.parts import invitations, ordering, passwords
+from connserver.parts import ordering, passwords
 from connserver.parts.ranking import boards, ranking
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.failures import require
@@ -28,7 +28,6 @@ class Community(Feature):
             (ranking, "MIN_RETRY_DELAY_S", 1.0),
             (ranking, "MAX_RETRY_DELAY_S", 2.0),
             (ordering, "RESEND_DELAY_S", 2.0),
-            (invitations, "_PROCESS_SECRET", bytes(32)),
             (passwords, "_PARAMETERS", "m=8,t=1,p=1"),
         ]
 
