@@ -9,8 +9,6 @@ from connserver.errors import OR_BORROW, AdvisesAsking, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Callback, Context, Objects, Target
 from connserver.plugin.results import Reply
-from connserver.plugin.rooms import RoomObject
-from connserver.plugin.state import GameState
 from connserver.protocol.ids import ObjectId, named_id, partition_of
 from connserver.protocol.names import composed
 from connserver.protocol.objects import Object
@@ -121,9 +119,7 @@ class RunObjects(Objects):
         """Refuse a query for named objects, which would miss nearly all of them."""
         kind = self._kind(cls)
         plugins = self._plugins
-        if kind.name not in plugins.is_scattered:
-            plugins.is_scattered[kind.name] = self._is_scattered(kind)
-        if not plugins.is_scattered[kind.name]:
+        if not plugins.is_scattered(kind):
             return kind
         task = plugins.periodic_tasks.get(self._context.method.name)
         if task is not None and self._context.me is None:
@@ -132,15 +128,6 @@ class RunObjects(Objects):
             f"ctx.objects.where and query see only one partition, but each {kind.name} is in the partition "
             "of its name; use ctx.objects.search, keep references in a field, or claim a unique value as in "
             "docs/reference/objects.md#unique-values"
-        )
-
-    def _is_scattered(self, kind: Kind) -> bool:
-        plugins = self._plugins
-        if kind.name == plugins.user_kind or issubclass(kind.cls, RoomObject | GameState | Instance):
-            return True
-        handlers = [*plugins.internals.values(), *(route.run for route in plugins.http_routes.values())]
-        return any(
-            each.create and each.signature.me is kind.cls and not each.is_built_in for each in handlers
         )
 
     def search(

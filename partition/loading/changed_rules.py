@@ -9,6 +9,7 @@ Invariant: the previous release accepts every advised edit, so it can be made be
 
 from __future__ import annotations
 
+import ast
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -29,7 +30,9 @@ from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import Method, is_server_code
 from partition.loading.callers import CALLER, client_entry_points
 from partition.loading.object_methods import declared_object_methods
+from partition.loading.undeployed_files import imported_sources
 from partition.loading.watch_assembly import declares_shared
+from partition.objects.retired_names import retires_names
 
 Findings: TypeAlias = Iterator[tuple[SourceLine, str]]
 """Each affected line, with what changes there and the edit."""
@@ -223,6 +226,59 @@ def _context_names(plugin: Plugin, table: PluginTable) -> Findings:
                     yield source_of(function), f"timers and calls can no longer run {name}; {edit}"
 
 
+def _leave_handlers(plugin: Plugin, table: PluginTable) -> Findings:
+    for declared in plugin._presence_handlers():
+        if declared not in plugin.presences and not is_server_code(declared.function):
+            edit = "add @plugin.on_expire above it to confirm that, or declare an empty on_expire handler"
+            yield declared.source, f"{declared.name} now also runs when a session expires; {edit}"
+
+
+def _reused_names(plugin: Plugin, table: PluginTable) -> Findings:
+    deleted = set(_deleted_classes(plugin))
+    for declared in plugin.kinds:
+        kind = table.kinds.of_class(declared.cls)
+        is_deleted = any(base.__name__ in deleted for base in kind.cls.__mro__)
+        is_retired = kind.reuse_names is None and retires_names(kind, table.kinds)
+        if is_deleted and is_retired and table.is_scattered(kind):
+            edit = "add reuse_names=True if the game creates it again, or else reuse_names=False"
+            yield declared.source, f"kind {kind.name}: a deleted object's name is now retired; {edit}"
+
+
+def _deleted_classes(plugin: Plugin) -> Iterator[str]:
+    """Yield the names of the classes whose objects a function receives and deletes."""
+    for _, node in _nodes(plugin):
+        if not isinstance(node, ast.Module | ast.ClassDef):
+            continue
+        for function in (each for each in node.body if isinstance(each, ast.FunctionDef)):
+            source = ast.unparse(function)
+            for parameter in (*function.args.args, *function.args.kwonlyargs):
+                if f"objects.delete({parameter.arg})" not in source:
+                    continue
+                if parameter.annotation is not None:
+                    yield from re.findall(r"\w+", ast.unparse(parameter.annotation))
+                else:
+                    yield getattr(node, "name", "Object") if parameter.arg == "self" else "Object"
+
+
+def _scattered_queries(plugin: Plugin, table: PluginTable) -> Findings:
+    swept = [kind for task in table.periodic_tasks.values() if not task.each for kind in task.kinds]
+    kinds = (kind for kind in table.kinds.by_class.values() if kind not in swept)
+    names = {kind.cls.__name__ for kind in kinds if table.is_scattered(kind)}
+    for file, node in _nodes(plugin):
+        match node:
+            case ast.Call(ast.Attribute(ast.Attribute(attr="objects"), "where" | "query"), [first, *_]):
+                if (name := ast.unparse(first)) in names:
+                    change = f"a query for {name} now fails, because it would miss other partitions"
+                    yield SourceLine(file=file, line=node.lineno), f"{change}; use ctx.objects.search"
+
+
+def _nodes(plugin: Plugin) -> Iterator[tuple[str, ast.AST]]:
+    """Yield the syntax of the modules that a plugin has imported, each node with its file."""
+    if plugin.package is not None:
+        for _, file, text in imported_sources(plugin.package):
+            yield from ((file, node) for node in ast.walk(ast.parse(text)))
+
+
 CHANGES: Final = (
     Change(FeatureLevel.RETRIES, _conversions),
     Change(FeatureLevel.RETRIES, _field_constraints),
@@ -234,4 +290,7 @@ CHANGES: Final = (
     Change(FeatureLevel.SAFE_RULES, _webhook_keys, is_acceptable=True),
     Change(FeatureLevel.SAFE_RULES, _none_conversions),
     Change(FeatureLevel.SAFE_RULES, _context_names, was_optional=False),
+    Change(FeatureLevel.SAFE_RULES, _leave_handlers, was_optional=False),
+    Change(FeatureLevel.SAFE_RULES, _reused_names, was_optional=False),
+    Change(FeatureLevel.SAFE_RULES, _scattered_queries, was_optional=False),
 )

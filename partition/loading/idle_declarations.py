@@ -44,20 +44,13 @@ def report_idle_declarations(plugin: Plugin, table: PluginTable) -> None:
     """Check a plugin's kinds in a table that has all methods and its kind of users."""
     for kind in plugin.kinds:
         _check_hooks(kind, plugin)
-        if kind.unique and _is_spread(kind.cls, table):
+        is_spread = base_of(kind.cls) is not Object or table.is_scattered(table.kinds.of_class(kind.cls))
+        if kind.unique and is_spread:
             kind.source.report(
                 f"kind {kind.name}: `unique` holds only within a partition, and the server spreads these "
                 f"objects over all partitions, so several can have the same {kind.unique[0]!r}; claim each "
                 "value as a named object instead of `unique`, as in docs/reference/objects.md#unique-values"
             )
-
-
-def _is_spread(cls: type[Object], table: PluginTable) -> bool:
-    """Whether the game cannot choose the partition of a kind's objects, because a name or a place does."""
-    if base_of(cls) is not Object or cls is table.kind_of_user().cls:
-        return True
-    handlers = [*table.declared_internals, *(route.run for route in table.http_routes.values())]
-    return any(handler.create and handler.signature.me is cls for handler in handlers)
 
 
 def _check_hooks(kind: KindDeclaration, plugin: Plugin) -> None:

@@ -89,13 +89,51 @@ SAFE_RULES = {
         ('"name": str', '"name": lambda value: str(value)'),
     ),
 }
-CONTEXT = """
-@plugin.room("match")
-class Match(RoomObject):
-    def on_start(self, context): ...
-    def score(self, player): ...
-    def finish(self, context): ...  # here
-"""
+NEVER_OPTIONAL = {
+    "context": (
+        """
+        @plugin.room("match")
+        class Match(RoomObject):
+            def on_start(self, context): ...
+            def score(self, player): ...
+            def finish(self, context): ...  # here
+        """,
+        ("context", "ctx"),
+    ),
+    "on_leave": (
+        """
+        @plugin.on_leave  # here
+        def clean_up(ctx, me): ...
+        """,
+        ("@plugin.on_leave", "@plugin.on_expire\n        @plugin.on_leave"),
+    ),
+    "deleted name": (
+        """
+        @plugin.kind("zone")  # here
+        class Zone(Object):
+            size: int = 0
+            @method("zone.open", create=True)
+            def open(self, ctx): ...
+            def close(self, ctx): ctx.objects.delete(self)
+        @plugin.kind("bank")
+        class Bank(Object):
+            @method("bank.open", create=True)
+            def open(self, ctx): ...
+        @plugin.internal
+        def demolish(ctx, me: House): ctx.objects.delete(me)
+        """,
+        ('"zone")', '"zone", reuse_names=True)'),
+    ),
+    "query": (
+        """
+        @plugin.method("game.count")
+        def count(ctx, me):
+            ctx.objects.where(House)
+            return len(ctx.objects.where(Player))  # here
+        """,
+        ("where(Player)", "where(House)"),
+    ),
+}
 CONVERSIONS = {
     "tuple": (
         """
@@ -169,11 +207,13 @@ def test_each_affected_line_is_named_until_it_is_edited(tmp_path, level, code, e
     assert not refusal(write(tmp_path / "accepted", code, is_accepted=True), level)
 
 
-def test_a_rule_that_was_never_optional_applies_to_every_earlier_version(tmp_path):
-    stored = write(tmp_path / "stored", CONTEXT, is_accepted=True)
+@pytest.mark.parametrize("name", NEVER_OPTIONAL)
+def test_a_rule_that_was_never_optional_applies_to_every_earlier_version(tmp_path, name):
+    code, edit = NEVER_OPTIONAL[name]
+    stored = write(tmp_path / "stored", code, is_accepted=True)
     assert named_lines(refusal(stored, OLDEST)) == marked_lines(stored)
     assert not refusal(stored, KNOWN)
-    assert not refusal(write(tmp_path / "edited", CONTEXT.replace("context", "ctx")), OLDEST)
+    assert not refusal(write(tmp_path / "edited", code.replace(*edit)), OLDEST)
 
 
 def test_callers_that_cannot_load_are_listed_together(tmp_path):
