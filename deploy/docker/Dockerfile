@@ -1,7 +1,7 @@
 # Image of a ConnServer node. It runs under any UID, even one without a user name. Build it in the repository root:
 #   docker build -f deploy/docker/Dockerfile -t connserver .
 FROM debian:trixie-slim AS base
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates openssh-client python3 \
   && rm -rf /var/lib/apt/lists/*
 
 FROM base AS build
