@@ -31,7 +31,7 @@ def check_running_plugins(
 
     The plugins are loaded as the next supervisor would load them: with its account, variables and directory.
     """
-    with existing_database(config) as dsn:
+    with existing_database(admin.config) as dsn:  # `config` lacks a DSN that is in a file
         wait_until_archived(admin, dsn)
         request = Rehearsal(config=to_text(config), dsn=dsn, is_upgrade=not allow_harm)
         findings = run_rehearsal(

@@ -14,12 +14,14 @@ from click.testing import CliRunner
 from connserver.admin.host import upgrade
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.host.upgrade import UpgradeResult
+from connserver.admin.host.upgrade_check import check_running_plugins
 from connserver.cli.host.upgrade import describe_plan, next_step, upgrade_command
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.release import release
 from connserver.config import ClusterConfig, LocalConfig, StorageConfig
-from connserver.errors import ClusterError
+from connserver.config.serialization import without_secrets
+from connserver.errors import ClusterError, StorageError
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status
 from tests.unit.connserver.admin.fake_host import Supervisor, plan, status
@@ -103,6 +105,21 @@ def test_a_failure_says_how_to_roll_back(tmp_path: Path) -> None:
         upgrade.restart_host(admin, failing, task)
     assert "run `/opt/old/bin/cs-cluster --cluster" in str(caught.value)
     assert str(caught.value).endswith(f"--state-dir {tmp_path} --node n1 up --detach`")
+
+
+def test_the_check_opens_a_database_whose_dsn_is_in_a_file(tmp_path: Path) -> None:
+    storage = StorageConfig(dsn=f"host={tmp_path} dbname=from_file", dsn_file=tmp_path / "dsn")
+    admin = FakeAdmin(ClusterConfig(local=LocalConfig(state_dir=tmp_path), storage=storage))
+    admin.answer = lambda command, arguments: cluster_status()
+    with pytest.raises(StorageError, match="from_file"):
+        check_running_plugins(
+            admin,
+            without_secrets(admin.config),
+            account_name="",
+            environment={},
+            directory=tmp_path,
+            allow_harm=False,
+        )
 
 
 def test_the_new_supervisor_keeps_the_environment_but_not_the_previous_program(tmp_path: Path) -> None:
