@@ -355,8 +355,6 @@ PLUGIN_PART_BYTES = 768 << 10
 """Code in one object of the group's state; less than OBJECT_BYTES."""
 PLUGIN_CODE_SLOTS = 4_096
 """Objects in which a group stores the code of its plugins: enough for 1,000 versions of the largest size."""
-PLUGIN_COUNT_S = 8.0
-"""How long a group without a primary examines its data before it starts with repaired plugins."""
 PLUGIN_TEST_S = 60
 """After this long without finishing one batch of objects, the check of a migration counts as hung."""
 PROCESS_START_S = 60

@@ -35,11 +35,11 @@ class Retention(Struct, frozen=True):
         """Identifies the option across versions."""
         return f"{self.limits} {self.subject}"
 
-    def lowered_from(self, old: float, count: int, *, is_partial: bool = False) -> Impact:
+    def lowered_from(self, old: float, count: int) -> Impact:
         """Describe the change from a higher value."""
         is_temporary = self.limits in ("rooms", "instances") and old <= TEMPORARY_S
         text = f"Changing {self.option} from {old:.12g} to {self.value:.12g} {self.effect}."
-        return Impact(text, self.noun, count, deletes=not is_temporary, is_partial=is_partial)
+        return Impact(text, self.noun, count, deletes=not is_temporary)
 
 
 def room_retention(kind: str, kept_s: float) -> Retention:

@@ -55,11 +55,10 @@ def _started_set(stored: PluginSet, store: Store, loader: PluginLoader, code: di
         loader.load(stored, code)
         return stored
     except PluginLoadError as error:
-        needs_edits = may_need_edits(stored, error)
         is_native = any(copy.manifest.language == NATIVE for copy, _ in loader.staged(stored, code))
-        if not (needs_edits or is_native):
+        if not (may_need_edits(stored, error) or is_native):
             raise
     folders = {plugin.name: Path(plugin.chosen.folder) for plugin in stored.plugins}
     old = declarations_before(stored, loader, code)
     repaired = with_folders(stored, folders, loader, code, old)
-    return check_repaired(repaired, loader.load(repaired, code).table, store, old, is_upgrade=needs_edits)
+    return check_repaired(repaired, loader.load(repaired, code).table, store, old)

@@ -42,8 +42,6 @@ from partition.versions.repairs import (
     check_repaired,
     check_stored,
     declarations_before,
-    may_need_edits,
-    refuse_unattended,
     with_folders,
 )
 from partition.versions.staging import StagingFolder
@@ -105,7 +103,6 @@ class Rehearser:
         )
         self._code: dict[str, bytes] = {}
         self._probed: set[tuple[Path, ...]] = set()
-        self._needs_edits = False
 
     def add(self, group: int, snapshot: Snapshot) -> None:
         """Try the update on a group. Its objects are read only if its plugins or their rules change."""
@@ -133,7 +130,6 @@ class Rehearser:
             return self._loader.load(stored, self._code).table
         except PluginLoadError as error:
             findings.stored_loads = False
-            self._needs_edits |= may_need_edits(stored, error)
             for text in (str(error), *_edited_folders(stored)):
                 if text not in findings.stored_refusals:
                     findings.stored_refusals.append(text)
@@ -219,10 +215,7 @@ class Rehearser:
             at_start = self._config if is_one_machine(self._config.nodes) else active_config(self._config)
             if at_start.auth.provider == "plugin":
                 table.require_login()
-            if self._needs_edits:
-                check_repaired(repaired, table, store, old, is_upgrade=True)
-            else:
-                refuse_unattended(repaired, table, store)
+            check_repaired(repaired, table, store, old)
         except PluginLoadError as error:
             self.findings.start_refusal = str(error)
 

@@ -5,15 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
-from itertools import takewhile
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from connserver import telemetry
 from connserver.cluster.feature_levels import KNOWN
 from connserver.errors import BlockedPlugin, MissingLibrary, PluginLoadError
-from connserver.limits import PLUGIN_COUNT_S
 from connserver.plugin.package import pack
 from partition.declared.plugin_table import PluginTable
 from partition.loading.changed_rules import refuse_reread_values
@@ -32,8 +29,6 @@ from partition.versions.impact.retentions import refuse_lowered_retentions
 from partition.versions.loading import PluginLoader
 from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
 from partition.versions.staging import with_source_path
-
-log = telemetry.get_logger(__name__)
 
 
 def with_folders(
@@ -111,15 +106,6 @@ def declarations_before(stored: PluginSet, loader: PluginLoader, code: Mapping[s
     return Declarations.unpack(stored.declarations)
 
 
-def _refuse_losses(losses: list[str]) -> None:
-    if losses:
-        listed = "".join(f"\n  {loss}" for loss in losses)
-        raise PluginLoadError(
-            "the edited plugins: they would change stored data, and a start cannot ask for consent. Make "
-            f"only the edits for this release, and reload the others once the game runs:{listed}"
-        )
-
-
 def check_offline(
     store: Store,
     stored: PluginSet,
@@ -159,35 +145,20 @@ def _test_values(scan: Scan, store: Store, running: PluginTable) -> ScanResult:
     return replace(result, impacts=[*(with_names(each, [store]) for each in result.impacts), *result.dropped])
 
 
-def refuse_unattended(repaired: PluginSet, table: PluginTable, store: Store) -> None:
-    """Raise PluginLoadError if the plugins lack a migration, change a fixed option or delete data."""
+def check_repaired(repaired: PluginSet, table: PluginTable, store: Store, old: Declarations) -> PluginSet:
+    """Return the set to store. Raises PluginLoadError for whatever needs consent in a reload."""
     refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
-    refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
+    refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot()))
     table.refuse_unreadable(store)
-
-
-def check_repaired(
-    repaired: PluginSet, table: PluginTable, store: Store, old: Declarations, *, is_upgrade: bool
-) -> PluginSet:
-    """Return the set to store. Raises PluginLoadError if it changes a fixed option or deletes data.
-
-    Harm is looked for only briefly, because all players of the group wait. Nobody can consent to it, so it
-    stops an upgrade, which needs none. Otherwise it is logged.
-    """
-    deadline = time.monotonic() + PLUGIN_COUNT_S
-    refuse_unattended(repaired, table, store)
-    scan = Scan(old, table, store.counts())
-    with closing(GroupValues(store, PluginTable())) as values:
-        scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))
-    result = scan.result()
-    is_partial = time.monotonic() >= deadline
-    if is_upgrade:  # the counts are lower bounds, because the time or the store may be limited
-        harms = [replace(with_names(each, [store]), is_partial=True) for each in result.impacts if each.harms]
-        _refuse_losses([*map(str, harms), *map(str, result.dropped), *(each.text for each in result.resets)])
-    for impact in result.impacts:
-        if impact.harms:
-            harm = replace(with_names(impact, [store]), is_partial=is_partial)
-            log.error("plugins.harmful", reason=str(harm))
-    if is_partial:
-        return replace(repaired, declarations=b"")  # the objects that were not read may have any fields
+    result = _test_values(Scan(old, table, store.counts()), store, PluginTable())
+    # The counts are lower bounds, because the store has only one group, or a part of a backup.
+    losses = [str(replace(each, is_partial=True)) for each in result.impacts if each.harms]
+    losses += [str(each) for each in result.dropped if not each.harms]
+    losses += [each.text for each in result.resets]
+    if losses:
+        listed = "".join(f"\n  {loss}" for loss in losses)
+        raise PluginLoadError(
+            "the edited plugins: they would change stored data, and a start cannot ask for consent. Keep "
+            "only the edits that make them load, and reload the others once the game runs:" + listed
+        )
     return replace(repaired, declarations=result.declarations)

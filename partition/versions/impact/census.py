@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from math import inf
 from typing import Any, Final
 
 from connserver.cluster.messages import Image
@@ -17,12 +16,10 @@ PAUSE_S: Final = 0.0001
 
 
 class Census:
-    """Reads for at most `limit_s` in all. After that, it finds nothing more and `is_partial`."""
+    """Finds the objects of a snapshot by their kind."""
 
-    def __init__(self, snapshot: ImageSnapshot, limit_s: float = inf) -> None:
-        self.is_partial = False
+    def __init__(self, snapshot: ImageSnapshot) -> None:
         self._snapshot = snapshot
-        self._deadline = time.monotonic() + limit_s
 
     def read(self, kind: str, containing: str = "") -> Iterator[dict[str, Any]]:
         """Yield the stored fields of a kind's objects. Objects without `containing` are skipped."""
@@ -31,10 +28,7 @@ class Census:
     def _images(self, kind: str, containing: bytes) -> Iterator[Image]:
         pause_at = time.monotonic() + SLICE_S
         for image in self._snapshot.of_kind(kind):
-            if (now := time.monotonic()) >= self._deadline:
-                self.is_partial = True
-                return
-            if now > pause_at:
+            if time.monotonic() > pause_at:
                 time.sleep(PAUSE_S)
                 pause_at = time.monotonic() + SLICE_S
             if containing in (image.data or b""):

@@ -24,7 +24,7 @@ def lowered_retentions(
     for retention in new:
         if retention.value < (former := old.get(retention.key, inf)):
             count = sum(_affected(retention, census))
-            yield retention.lowered_from(former, count, is_partial=census.is_partial)
+            yield retention.lowered_from(former, count)
 
 
 def refuse_lowered_retentions(repaired: PluginTable, remembered: FixedOptions, census: Census) -> None:

@@ -144,8 +144,8 @@ def _with_findings(
     _require_consent(game, risks_of(findings))
     if findings.start_refusal and not is_live:
         raise ClusterError(
-            f"the new libraries need a stop, after which the game would not start: {findings.start_refusal}. "
-            "Use a separate deployment to add or move plugins, to change the login, or to delete data"
+            f"the new libraries need a stop, after which the game would not start: {findings.start_refusal}\n"
+            "Use a separate deployment to add or move plugins, to change the login, or to delete or harm data"
         )
     return facts
 

@@ -68,8 +68,9 @@ def test_a_harmless_version_passes_also_as_another_plugin(rehearse, name):
     assert not (findings.refusal or findings.start_refusal or risks_of(findings).missing_flags())
 
 
-def test_a_rename_without_a_migration_is_harmful(rehearse):
-    assert risks_of(rehearse(PET.replace("gold", "coins"))).missing_flags() == ["--allow-harm"]
+def test_a_rename_without_a_migration_needs_consent_and_a_running_game(rehearse, loads):
+    findings = rehearse(PET.replace("gold", "coins"))
+    assert risks_of(findings).missing_flags() == ["--allow-harm"] and bool(findings.start_refusal) != loads
 
 
 def test_a_deletion_needs_consent_and_a_running_game(rehearse, loads):

@@ -484,6 +484,16 @@ def test_a_reload_a_check_and_a_start_report_a_warning_with_its_file(world: Worl
     assert files == [f"{folder}{os.sep}main.py", f"{folder}{os.sep}main.py", "plugin pets: main.py"]
 
 
+PET = """
+from connserver import Object, Plugin
+plugin = Plugin('pets', '1.0')
+@plugin.kind('pet')
+class Pet(Object):
+    gold: int = 0
+"""
+DROP_GOLD = "plugin.migrate(Pet, to=2, dropped=['gold'])"
+
+
 def laps(lowest: bool, schema: int = 1) -> str:
     """A plugin whose kind `pet` has a fixed option."""
     return pets(schema, UP if schema > 1 else "").replace("schema=", f"fixed={{'lowest': {lowest}}}, schema=")
@@ -520,6 +530,36 @@ def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Pat
         worker.load_from(world.store, last_resort=True)
     assert "`lowest` cannot change" in worker.problem
     plugin_folder(folder, "pets", laps(False))
+    worker.load_from(world.store, last_resort=True)
+    assert worker.problem == ""
+
+
+@pytest.mark.parametrize(
+    ("edit", "loss"),
+    [
+        (PET.replace("gold", "coins"), "Pet.gold"),
+        (PET.replace("int = 0", "list[str] = []"), "Pet.gold"),
+        (PET.replace("'pet'", "'pet', schema=2").replace("gold", "age") + DROP_GOLD, "removes gold"),
+    ],
+)
+def test_a_group_waits_rather_than_start_with_harmful_files(
+    world: World, tmp_path: Path, edit: str, loss: str
+) -> None:
+    library, folder = tmp_path / "library", tmp_path / "pets"
+    library.touch()
+    world.change("reload", "pets", plugin_folder(folder, "pets", f"{PET}open({str(library)!r}).close()"))
+    world.store.put(Image(OID, "pet", 1, msgpack.packb({"gold": 7})))
+    library.unlink()
+    plugin_folder(folder, "pets", edit)
+    worker = new_version_manager(world.config, tmp_path / "n2", 0)
+    with pytest.raises(PluginLoadError, match=f"(?s)cannot ask for consent.*{loss}.*stored version.*library"):
+        worker.load_from(world.store, last_resort=True)
+
+    # Either remedy starts the group.
+    plugin_folder(folder, "pets", PET)
+    new_version_manager(world.config, tmp_path / "n3", 0).load_from(world.store, last_resort=True)
+    plugin_folder(folder, "pets", edit)
+    library.touch()
     worker.load_from(world.store, last_resort=True)
     assert worker.problem == ""
 
