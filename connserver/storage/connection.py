@@ -3,12 +3,14 @@
 Invariants: both the server and the client enforce timeouts, so a statement ends in time even if the server is
 killed, suspended or unreachable. Before version 17 the server cannot limit a transaction's duration, so only
 the client does; see `ownership.END_STALLED` for clients that are suspended. Error messages contain neither
-passwords nor row values.
+passwords nor row values. A server on another machine must prove its identity, unless the operator has chosen
+an `sslmode`.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import ssl
 import time
 from collections.abc import Iterator, Mapping
@@ -20,12 +22,13 @@ import psycopg
 from msgspec import Struct
 from psycopg.abc import RV, PQGen
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
-from psycopg.pq import TransactionStatus
+from psycopg.pq import PGconn, TransactionStatus
 from psycopg.rows import TupleRow
 
 from connserver import system
-from connserver.errors import DatabaseUnreachable, StorageError
+from connserver.errors import DatabaseUnreachable, DatabaseUnverified, StorageError
 from connserver.storage import loopback, network
+from connserver.util.addresses import is_loopback
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 OLDEST_SERVER: Final = 15
@@ -64,6 +67,9 @@ PREFER_OWN_SCHEMA: Final = (
 )
 """Puts the schema with the cluster's tables first in the search path. Otherwise a table such as `objects` in
 another application's schema could hide the cluster's, and a migration would create new tables there."""
+OWN_AUTHORITIES: Final = "~/.postgresql/root.crt"
+"""libpq's default for `sslrootcert`."""
+_UNVERIFIED: Final = re.compile("certificate|does not support SSL|host name must be specified")
 
 
 class Bounds(Struct, frozen=True):
@@ -143,7 +149,25 @@ def connection_options(dsn: str) -> dict[str, str | int | None]:
     """What to pass to libpq for a DSN, which can include a password. OSError if the server is not running."""
     options = CONNECTION_OPTIONS | conninfo_to_dict(dsn)
     host = str(options.get("host", ""))
-    return options | loopback.client_options(host) | network.client_options(host)
+    options |= loopback.client_options(host) | network.client_options(host)
+    return options | _verification_options(options)
+
+
+def _verification_options(options: dict[str, str | int | None]) -> dict[str, str]:
+    """Return the options that replace libpq's default, which trusts any server and accepts plain text."""
+    if "sslmode" in options or "PGSSLMODE" in os.environ:
+        return {}
+    # libpq adds its variables and the service file, and then rejects this value, so it connects to nothing.
+    attempt = PGconn.connect_start(make_conninfo("", **options | {"channel_binding": "invalid"}).encode())
+    effective = {each.keyword.decode(): (each.val or b"").decode(errors="replace") for each in attempt.info}
+    attempt.finish()
+    hosts = f"{effective['host']},{effective['hostaddr']}".split(",")
+    is_local = all(not host or host.startswith(("/", "@")) or is_loopback(host) for host in hosts)
+    if is_local or effective["sslmode"] != "prefer":
+        return {}
+    if effective["sslrootcert"] or os.path.isfile(os.path.expanduser(OWN_AUTHORITIES)):  # noqa: PTH111, PTH113
+        return {"sslmode": "verify-full"}
+    return {"sslmode": "verify-full", "sslrootcert": "system"}
 
 
 def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
@@ -152,6 +176,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
     The limits are settings of the session, so a connection pooler must pool sessions, not transactions.
     """
     where = describe_dsn(dsn)
+    options: dict[str, str | int | None] = {}
     try:
         options = connection_options(dsn) | {"application_name": f"connserver {name}"}
         connection = BoundedConnection.connect(
@@ -160,6 +185,12 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
             prepare_threshold=None,  # planning is cheap, and some poolers cannot handle them
         )
     except (psycopg.Error, OSError) as error:
+        is_verified_by_default = options.get("sslmode") == "verify-full" and "sslmode" not in dsn
+        if is_verified_by_default and _UNVERIFIED.search(str(error)):
+            raise DatabaseUnverified(
+                f"PostgreSQL ({where}) has not proved its identity; add sslrootcert=/PATH/TO/ITS/CA.pem to "
+                f"the DSN, or sslmode=prefer if you trust the network: {describe(error)}"
+            ) from None
         raise DatabaseUnreachable(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
     connection.bounds = bounds
     if (major := major_version(connection)) < OLDEST_SERVER:

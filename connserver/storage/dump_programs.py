@@ -44,7 +44,7 @@ def programs_for_file(file: Path, state: Path, on_progress: Callable[[str], None
 
 def _choose(oldest: int, state: Path, on_progress: Callable[[str], None], purpose: str) -> Path:
     """Return the best programs of version `oldest` or newer. `purpose` begins the error message."""
-    versions = {folder: _major_version(folder) for folder in _candidates(state)}
+    versions = {folder: programs_version(folder) for folder in _candidates(state)}
     usable = [folder for folder, major in versions.items() if major >= oldest]
     if usable:
         return max(usable, key=lambda folder: (versions[folder] <= MAJOR, versions[folder]))
@@ -67,7 +67,7 @@ def _candidates(state: Path) -> Iterator[Path]:
     yield from postgres.installed_folders()
 
 
-def _major_version(folder: Path) -> int:
+def programs_version(folder: Path) -> int:
     """The version of the programs in this directory, or 0 if they are missing or do not run."""
     try:
         Path(postgres.program(folder, "pg_restore")).stat()

@@ -37,7 +37,7 @@ class Database:
         self._server = _NetworkPostgres(folder, lock=self._lock)
         self._server.address = address
         dsn = self._server.start()
-        self.dsn = make_conninfo(dsn, host=address) if address else dsn
+        self.dsn = make_conninfo(dsn, host=address, sslmode="disable") if address else dsn
         self._frozen: list[psutil.Process] = []
 
     def kill(self) -> None:

@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,8 +16,13 @@ from typing import Any
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from connserver.admin.backup.write import dump_database
+from connserver.admin.host.checks.prerequisites import storage_problem
+from connserver.config import ClusterConfig, LocalConfig, StorageConfig
 from connserver.errors import StorageError
 from connserver.storage.connection import Bounds, connect, use_system_certificates
+from connserver.storage.dump_programs import programs_for_server
+from connserver.storage.schema import ensure_schema
 
 pytestmark = pytest.mark.integration
 SSL_REQUEST = bytes.fromhex("0000000804d2162f")
@@ -36,9 +42,14 @@ def serve(listener: socket.socket, context: ssl.SSLContext, path: str) -> None:
         except OSError:  # it does not trust the certificate
             client.close()
             continue
-        with inside, socket.socket(socket.AF_UNIX) as server:
-            server.connect(path)
-            relay(inside, server)
+        threading.Thread(target=forward, args=(inside, path), daemon=True).start()
+
+
+def forward(client: ssl.SSLSocket, path: str) -> None:
+    """Connect a client to the server's socket."""
+    with client, socket.socket(socket.AF_UNIX) as server, suppress(OSError):
+        server.connect(path)
+        relay(client, server)
 
 
 def relay(client: ssl.SSLSocket, server: socket.socket) -> None:
@@ -56,7 +67,7 @@ def relay(client: ssl.SSLSocket, server: socket.socket) -> None:
 def managed(postgres: str, tmp_path: Path) -> Iterator[str]:
     """The DSN of the server behind the relay. `cert` is the CA that signed its certificate."""
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x"
-    named = "-addext subjectAltName=IP:127.0.0.1 -keyout key -out cert"
+    named = "-addext subjectAltName=IP:127.0.0.1,DNS:db.test -keyout key -out cert"
     subprocess.run([*command.split(), *named.split()], check=True, capture_output=True, cwd=tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
@@ -88,3 +99,33 @@ def test_system_certificate_authorities_are_trusted(
     with connect(managed, "test", Bounds()) as connection:
         assert connection.pgconn.ssl_in_use
         assert connection.execute("SELECT 1").fetchone() == (1,)
+
+
+@pytest.fixture
+def remote(managed: str) -> str:
+    """A DSN without options for TLS, whose host seems to be another machine."""
+    options = conninfo_to_dict(managed) | {"host": "db.test", "hostaddr": "127.0.0.1"}
+    del options["sslrootcert"]
+    return make_conninfo("", **options)
+
+
+def test_another_machine_must_prove_its_identity(remote: str, tmp_path: Path) -> None:
+    config = ClusterConfig(storage=StorageConfig(dsn=remote), local=LocalConfig(state_dir=tmp_path))
+    assert "add sslrootcert=" in storage_problem(config).fault
+    trusting = make_conninfo(remote, sslrootcert=str(tmp_path / "cert"))
+    assert not storage_problem(config, trusting).fault
+    with pytest.raises(StorageError, match="does not match host name"):
+        connect(make_conninfo(trusting, host="other.test"), "test", Bounds())
+    for dsn in (trusting, make_conninfo(remote, sslmode="prefer")):
+        connect(dsn, "test", Bounds()).close()
+
+
+def test_pg_dump_uses_the_systems_authorities(
+    remote: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert"))
+    ensure_schema(remote, "demo", 1)
+    with connect(remote, "test", Bounds()) as connection:
+        server = connection.info.server_version // 10_000
+    with (tmp_path / "dump").open("wb") as stream:
+        dump_database(programs_for_server(server, tmp_path, lambda text: None), remote, stream)

@@ -277,6 +277,7 @@ def dump_database(
         describe_dsn,
         storage_errors,
     )
+    from connserver.storage.dump_programs import programs_version
     from connserver.storage.tables import own_tables
     from connserver.system import postgres
 
@@ -292,6 +293,9 @@ def dump_database(
     selection = [f"--table={qualified}" for qualified in tables.values()]
     if not history:
         selection += [f"--exclude-table-data={tables[name]}" for name in HISTORY_TABLES if name in tables]
+    authorities = os.environ.get("SSL_CERT_FILE")
+    if parameters.get("sslrootcert") == "system" and authorities and programs_version(programs) < 16:
+        parameters |= {"sslmode": "verify-full", "sslrootcert": authorities}  # it lacks the value "system"
     password = parameters.pop("password", "")  # other users can see the arguments of a program
     arguments = ["-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)]
     environment = dict(os.environ)

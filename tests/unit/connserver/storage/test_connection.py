@@ -15,6 +15,7 @@ from connserver.storage.connection import (
     Bounds,
     _resolve_hosts,
     connect,
+    connection_options,
     describe,
     describe_dsn,
     use_system_certificates,
@@ -120,3 +121,33 @@ def test_an_unresolvable_host_is_an_error(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(RESOLVER, "find", lambda host: ())
     with pytest.raises(StorageError, match=r"gone\.test cannot be resolved; check /etc/hosts"):
         connect("host=gone.test", "test", Bounds())
+
+
+VERIFIED = {"sslmode": "verify-full", "sslrootcert": "system"}
+
+
+@pytest.mark.parametrize(
+    ("dsn", "variables", "expected"),
+    [
+        ("postgresql://db.test/game", {}, VERIFIED),
+        ("host=localhost,db.test", {}, VERIFIED),
+        ("host=localhost hostaddr=192.0.2.1", {}, VERIFIED),
+        ("dbname=game", {"PGHOST": "db.test"}, VERIFIED),
+        ("service=plain", {}, VERIFIED),
+        ("host=db.test", {"PGSSLROOTCERT": "ca.pem"}, {"sslmode": "verify-full"}),
+        ("host=db.test sslrootcert=ca.pem", {}, {"sslmode": "verify-full", "sslrootcert": "ca.pem"}),
+        ("host=db.test sslmode=prefer", {}, {"sslmode": "prefer"}),
+        ("host=db.test", {"PGSSLMODE": "prefer"}, {}),
+        ("service=chosen", {}, {}),
+        ("host=localhost,::1,/run/postgresql", {}, {}),
+        ("dbname=game", {}, {}),
+    ],
+)
+@pytest.mark.posix("libpq reads its own copy of the environment on Windows")
+def test_another_machine_is_verified_unless_a_mode_is_chosen(dsn, variables, expected, tmp_path, monkeypatch):
+    (services := tmp_path / "services").write_text(
+        "[plain]\nhost=db.test\n[chosen]\nhost=db.test\nsslmode=require\n"
+    )
+    for name, value in {"HOME": str(tmp_path), "PGSERVICEFILE": str(services), **variables}.items():
+        monkeypatch.setenv(name, value)
+    assert {key: value for key, value in connection_options(dsn).items() if key in VERIFIED} == expected
