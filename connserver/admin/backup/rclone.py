@@ -49,7 +49,7 @@ def find_rclone(
     if installed and not is_outdated(installed):
         return installed
     shared = RCLONE.environment_folder()
-    own = _own_directory(config) / shared.name
+    own = own_directory(config) / shared.name
     if program := _program_in(shared) or (is_safe(own) and _program_in(own)):
         return program
     if installed and (_has_failed(shared, retry_s) or _has_failed(own, retry_s)):
@@ -90,15 +90,19 @@ def is_outdated(program: str) -> bool:
     return False
 
 
-def _own_directory(config: ClusterConfig | None) -> Path:
-    """Where downloads go if the Python environment is read-only. A service has no home directory."""
-    state = config.local.state_dir / config.cluster.name if config else None
+def own_directory(config: ClusterConfig | None) -> Path:
+    """Where host keys go, and downloads if the Python environment is read-only. A service has no home."""
     with suppress(OSError):
-        if state and state.stat().st_uid == system.user_id():
-            return state / "programs.d"
+        if config and cluster_directory(config).parent.stat().st_uid == system.user_id():
+            return cluster_directory(config)
     with suppress(RuntimeError):
         return system.user_cache_directory() / "connserver"
     return RCLONE.environment_folder().parent
+
+
+def cluster_directory(config: ClusterConfig) -> Path:
+    """The `own_directory` of the cluster's account."""
+    return config.local.state_dir / config.cluster.name / "programs.d"
 
 
 def _program_in(folder: Path) -> str | None:

@@ -8,18 +8,26 @@ import re
 import subprocess
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from connserver.admin.backup.authentication import (
+    Remote,
+    remembered_keys,
+    remotes_behind,
+    scan_keys,
+    verifying_variables,
+)
 from connserver.admin.backup.names import FOLDER_SUFFIX
-from connserver.admin.backup.rclone import find_rclone, rclone_environment
+from connserver.admin.backup.rclone import cluster_directory, find_rclone, own_directory, rclone_environment
 from connserver.admin.backup.remote_errors import (
     WRONG_PASSWORD,
     is_undecryptable,
     rclone_error,
     suggest_folders,
 )
-from connserver.config import BackupConfig
+from connserver.config import BackupConfig, ClusterConfig
 from connserver.errors import ClusterError
 from connserver.runtime.free_space import file_sizes
 from connserver.util.quantities import counted, data_size
@@ -45,13 +53,22 @@ _NOT_DELETED: Final = "Couldn't delete"
 class RemoteCopy:
     """The destination `copy_to`. Its methods raise ClusterError.
 
-    Paths in rclone's configuration, such as `key_file`, are relative to `game_directory`.
+    Paths in rclone's configuration, such as `key_file`, are relative to `game_directory`. `cluster` says
+    where rclone and host keys are kept. With `pins_first_key`, an unknown SFTP server is trusted once.
     """
 
     def __init__(
-        self, config: BackupConfig, game_directory: Path, find_program: Callable[[], str] = find_rclone
+        self,
+        config: BackupConfig,
+        game_directory: Path,
+        cluster: ClusterConfig | None = None,
+        show: Callable[[str], None] = lambda text: None,
+        *,
+        pins_first_key: bool = True,
     ) -> None:
-        self._find_program = find_program
+        self._cluster = cluster
+        self._show = show
+        self._pins_first_key = pins_first_key
         self.location = config.copy_to
         self.working_directory = game_directory if os.access(game_directory, os.X_OK) else None
         self._config_file = config.rclone_config_file
@@ -176,13 +193,47 @@ class RemoteCopy:
 
     def command(self, verb: str, *options: str) -> list[str]:
         """Return the arguments that start rclone with this remote's configuration."""
-        command = [self._find_program(), verb, *OPTIONS, *NO_LOOKUPS, *TIMEOUTS, *options]
+        command = [find_rclone(self._cluster, self._show), verb, *OPTIONS, *NO_LOOKUPS, *TIMEOUTS, *options]
         file = self._config_file
         if file is None:
             return command
         if not file.is_file():  # rclone would go on without it
             raise ClusterError(f"{file} does not exist; run `cs-cluster rclone config --config {file.name}`")
         return [*command, f"--config={file}"]
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables with which rclone talks only to the servers that it knows."""
+        environment = rclone_environment()
+        for remote in self.remotes():
+            remote.require_authentication()
+            if remote.needs_pin:
+                keys = remote.pinned_keys or self._pin(remote)
+                environment |= verifying_variables(remote, keys, own_directory(self._cluster))
+        return environment
+
+    def remotes(self) -> list[Remote]:
+        """Return the remotes behind the location. Those that authenticate by themselves may be omitted."""
+        if ":" not in self.location:
+            return []
+        with suppress(OSError):  # this saves most remotes a second process for each request
+            if self._config_file and not re.search(b"ftp|RCLONE_ENCRYPT", self._config_file.read_bytes()):
+                return [*remotes_behind(self.location, {})]
+        sections = json.loads(_output(self._execute(self.command("config", "dump"), rclone_environment())))
+        return [*remotes_behind(self.location, sections)]
+
+    def _pin(self, remote: Remote) -> list[str]:
+        """Return the keys that this machine has seen first, and add them to the configuration if possible."""
+        folders = [cluster_directory(self._cluster)] if self._cluster else []
+        keys = remembered_keys(remote, [*folders, own_directory(self._cluster)])
+        if not keys:
+            keys = scan_keys(remote)
+            if not self._pins_first_key:
+                raise remote.unpinned("a false server could supply code. If its provider confirms it", keys)
+        file = self._config_file
+        if file and os.access(file, os.W_OK) and os.access(file.parent, os.W_OK):
+            update = ("update", "--non-interactive", "--", remote.name, "host_key", ", ".join(keys))
+            self._execute([*self.command("config"), *update], rclone_environment())
+        return keys
 
     def _run(
         self,
@@ -195,12 +246,21 @@ class RemoteCopy:
         command = self.command(verb, "--quiet", *options)
         if names:
             command.append("--files-from-raw=-")
+        return self._execute([*command, "--", *paths], self.environment(), names, timeout_s)
+
+    def _execute(
+        self,
+        command: list[str],
+        environment: dict[str, str],
+        names: Collection[str] = (),
+        timeout_s: float | None = None,
+    ) -> subprocess.CompletedProcess[str]:
         try:
             return subprocess.run(
-                [*command, "--", *paths],
+                command,
                 input="".join(f"{name}\n" for name in names),
                 cwd=self.working_directory,
-                env=rclone_environment(),
+                env=environment,
                 capture_output=True,
                 encoding="utf-8",
                 errors="replace",

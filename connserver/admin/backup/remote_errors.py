@@ -58,6 +58,11 @@ def rclone_error(verb: str, output: str, *, is_upload: bool = False) -> ClusterE
         return RemoteFull(f"the remote is probably full; {make_room}. {failure}")
     if "didn't find section in config file" in first:
         return ClusterError(f"rclone has no remote of that name; compare it with rclone.secret. {failure}")
+    if re.search("knownhosts: key mismatch|no common algorithm for host key", first):
+        return ClusterError(
+            "the SFTP server has another host key, so it may be an impostor; if it was reinstalled, set "
+            f"host_key in rclone.secret to its /etc/ssh/ssh_host_ed25519_key.pub. {failure}"
+        )
     if re.search(_WRONG_KEY, first):
         return ClusterError(f"the remote's key is wrong or revoked; correct it in rclone.secret. {failure}")
     if re.search("NoSuchBucket|CreateBucket", first):

@@ -12,7 +12,6 @@ from typing import Final
 
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.names import FOLDER_SUFFIX, parse_name
-from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import suggest_folders
 from connserver.config import BackupConfig, ClusterConfig, Locations
@@ -111,7 +110,7 @@ def open_repository(
     if file is None and (game_directory / RCLONE_FILE).is_file():
         file = game_directory / RCLONE_FILE
     settings = BackupConfig(copy_to=source, rclone_config_file=file)
-    return Repository(source, RemoteCopy(settings, game_directory, lambda: find_rclone(config, show)))
+    return Repository(source, RemoteCopy(settings, game_directory, config, show, pins_first_key=False))
 
 
 def _is_remote(source: str) -> bool:

@@ -29,7 +29,6 @@ from connserver.admin.backup.job.rclone_server import RcloneServer
 from connserver.admin.backup.job.uploader_choice import UploaderChoice
 from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
 from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, Succession, parse_name
-from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import RemoteFull, RemoteRefusal
 from connserver.admin.backup.retention import DAY_HOURS, HOUR_S, expired
@@ -67,7 +66,7 @@ class OffsiteCopy:
         self._directory = directory
         self._fulls = fulls
         self._choice = UploaderChoice(config)
-        self._remote = RemoteCopy(config.backup, config.file.parent, lambda: find_rclone(config))
+        self._remote = RemoteCopy(config.backup, config.file.parent, config)
         self._server = RcloneServer(self._remote)
         self._config_version = self._remote.config_version
         self._listed_at = 0.0

@@ -20,7 +20,6 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import IO, Final
 
-from connserver.admin.backup.rclone import rclone_environment
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.remote_errors import rclone_error
 from connserver.storage.account import death_signal_program
@@ -77,7 +76,7 @@ class RcloneServer:
             command = [setpriv, "--pdeathsig=KILL", "--", *command]
         self._process = subprocess.Popen(
             command,
-            env={**rclone_environment(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
+            env={**self._remote.environment(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
             cwd=self._remote.working_directory,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

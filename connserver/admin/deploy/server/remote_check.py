@@ -14,7 +14,6 @@ from typing import Final
 import psutil
 
 from connserver.admin.backup.job.uploads import wants_increments
-from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.copies import is_copy
 from connserver.admin.deploy.offsite import try_destination
@@ -50,7 +49,7 @@ def remote_problem(config: ClusterConfig) -> str:
 def main(config: ClusterConfig) -> None:
     """Test the remote, and say if it gets only full backups."""
     backup = config.backup
-    remote = RemoteCopy(backup, config.file.parent, lambda: find_rclone(config))
+    remote = RemoteCopy(backup, config.file.parent, config)
     try_destination(remote)
     if not wants_increments(backup, remote.list_sizes(), config.cluster.name):
         remedy = "" if backup.continuous else "continuous = true and "

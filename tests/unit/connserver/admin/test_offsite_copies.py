@@ -112,7 +112,9 @@ def test_rclone_suits_r2_b2_and_drive_and_its_real_error_is_reported(tmp_path, m
     errors = "ERROR : Failed to save config after 3 tries: permission denied\nERROR : quota exceeded\n"
     run = Mock(side_effect=lambda args, **options: Mock(args=args, returncode=1, stderr=errors))
     monkeypatch.setattr(remote_copy.subprocess, "run", run)
-    remote = RemoteCopy(SETTINGS, tmp_path, lambda: "rclone")
+    monkeypatch.setattr(remote_copy, "find_rclone", lambda *_: "rclone")
+    (file := tmp_path / "rclone.secret").touch()
+    remote = RemoteCopy(replace(SETTINGS, rclone_config_file=file), tmp_path)
     with pytest.raises(ClusterError, match=r"\(quota exceeded\)"):
         remote.upload(["new"], tmp_path / "backups")
     with pytest.raises(ClusterError):

@@ -94,9 +94,10 @@ def test_variables_for_other_uses_of_rclone_hide_no_backups(tmp_path, monkeypatc
     obeyed = ("RCLONE_CONFIG_OFFSITE_TYPE", "RCLONE_BWLIMIT", "RCLONE_S3_ENDPOINT", "HTTPS_PROXY")
     for name in (*ignored, *obeyed):
         monkeypatch.setenv(name, "1")
-    run = Mock(return_value=Mock(returncode=0, stdout=""))
+    run = Mock(return_value=Mock(returncode=0, stdout="{}"))
     monkeypatch.setattr("subprocess.run", run)
-    RemoteCopy(BackupConfig(copy_to="offsite:"), tmp_path, lambda: "rclone").list_sizes()
+    monkeypatch.setattr("connserver.admin.backup.remote_copy.find_rclone", lambda *_: "rclone")
+    RemoteCopy(BackupConfig(copy_to="offsite:"), tmp_path).list_sizes()
     assert run.call_args.kwargs["env"].keys() & {*ignored, *obeyed} == set(obeyed)
 
 
