@@ -30,6 +30,7 @@ def issue(folder: Path, name: str) -> bytes:
         .sign(key, SHA256())
     )
     (folder / "key").touch(0o600)
+    (folder / "key").touch(0o600)
     (folder / "key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     (folder / "cert").write_bytes(certificate.public_bytes(Encoding.PEM))
     return certificate.public_bytes(Encoding.DER)

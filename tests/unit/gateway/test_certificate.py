@@ -42,6 +42,7 @@ def pem(key: ec.EllipticCurvePrivateKey, passphrase: bytes = b"") -> bytes:
 
 def files(folder: Path, chain: bytes, key: bytes) -> GatewayConfig:
     (folder / "chain.pem").write_bytes(chain)
+    (folder / "key.pem").touch(0o600)
     (folder / "key.pem").write_bytes(key)
     return GatewayConfig(tls_certificate_file=folder / "chain.pem", tls_key_file=folder / "key.pem")
 
@@ -90,6 +91,7 @@ def test_a_pair_that_cannot_work_is_named(chain: bytes, key: bytes, wrong: str, 
 def test_check_and_up_load_all_files_of_the_host(tmp_path: Path) -> None:
     files(tmp_path, certificate(OTHER), pem(KEY))
     (tmp_path / "public.pem").write_bytes(b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n")
+    (tmp_path / "dsn").touch(0o600)
     (tmp_path / "dsn").write_text("postgresql://ann:pass/hunter2@db/world")
     text = "gateway.tls_certificate_file = 'chain.pem'\ngateway.tls_key_file = 'key.pem'\n"
     text += "auth = {provider = 'jwt', jwt_algorithms = ['ES256'], secret_file = 'public.pem'}\n"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import tomllib
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
@@ -19,7 +20,7 @@ from connserver.admin.copies import is_copy
 from connserver.admin.host.secret_access import access_problem, existing_secrets, renewal_problem
 from connserver.config import ClusterConfig, Locations
 from connserver.config.secret_files import secret_files
-from connserver.errors import ClusterError, ConfigError, Fault, StorageError
+from connserver.errors import ClusterError, ConfigError, DatabaseUnverified, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.storage.replacement import external_dsn
 from connserver.util.extras import missing_extra
@@ -40,7 +41,7 @@ class Finding(NamedTuple):
 
 
 def file_faults(config: ClusterConfig) -> list[Fault]:
-    """Load certificate, key and login secret as gateways do, check the domain, and parse the DSN."""
+    """Load certificate, key and login secret as gateways do, and check the other secrets and the domain."""
     faults: list[Fault] = []
     # The gateway's modules are slow to import, so they are imported only if they are used.
     try:
@@ -60,6 +61,10 @@ def file_faults(config: ClusterConfig) -> list[Fault]:
                 faults.append(Fault(str(config.auth.secret_file), 0, problem))
     except ConfigError as error:
         faults += error.faults
+    others = {config.auth.secret_file, *config.alerts.files}
+    if config.gateway.tls_certificate_file != config.gateway.tls_key_file:
+        others.add(config.gateway.tls_certificate_file)
+    faults += _exposure_faults(config, (file for file in secret_files(config) if file not in others))
     if config.https.domain and (reason := system.why_unsupported("domain")):
         faults.append(Fault(config.file.name, 0, reason))
     elif config.obtains_certificate and find_spec("acme") is None:
@@ -97,14 +102,16 @@ def certificate_problem(config: ClusterConfig) -> Finding:
 
 
 def exposed_secrets(config: ClusterConfig) -> Finding:
-    """Note the secret files that other users can read. `file_faults` checks the login secret."""
-    notes = []
-    files = {*secret_files(config)} - {config.auth.secret_file, config.gateway.tls_certificate_file}
-    for file in sorted(filter(None, {*files, config.gateway.tls_key_file})):
+    """Note the files under [alerts] that other users can read. `file_faults` refuses the other secrets."""
+    return Finding(note="; ".join(fault.message for fault in _exposure_faults(config, config.alerts.files)))
+
+
+def _exposure_faults(config: ClusterConfig, files: Iterable[Path]) -> Iterator[Fault]:
+    for file in files:
         with suppress(OSError), file.open("rb") as stream:
-            if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
-                notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
-    return Finding(note="; ".join(notes))
+            owner = Locations(config).owner
+            if system.is_exposed(stream.fileno(), owner=owner.uid, trusted_group=owner.gid):
+                yield Fault(str(file), 0, f"other users can read this secret: run `chmod 600 {file}`")
 
 
 def unreadable_secrets(config: ClusterConfig) -> Finding:
@@ -114,12 +121,23 @@ def unreadable_secrets(config: ClusterConfig) -> Finding:
 
 
 def copy_problem(config: ClusterConfig) -> Finding:
-    """Note what keeps scheduled backups from being copied elsewhere."""
-    if is_copy(config):
+    """Find what keeps scheduled backups from being copied elsewhere, without contacting the remote."""
+    from connserver.admin.backup.remote_copy import RemoteCopy
+
+    if is_copy(config) or not config.backup.copy_to:
         return Finding()
     file = config.backup.rclone_config_file
-    if config.backup.copy_to and file is not None and not os.path.lexists(file):
+    if file is not None and not os.path.lexists(file):
         return Finding(note=f"{file} does not exist; run `cs-cluster rclone config --config {file.name}`")
+    try:
+        remotes = RemoteCopy(config.backup, config.file.parent, config).remotes()
+    except ClusterError as error:
+        return Finding(note=f"not checked: {error}")
+    try:
+        for remote in remotes:
+            remote.require_authentication()
+    except ClusterError as error:
+        return Finding(str(error))
     return Finding()
 
 
@@ -276,6 +294,8 @@ def storage_problem(config: ClusterConfig, dsn: str = "") -> Finding:
                 except StorageError as error:
                     return Finding(str(error))
         warning = durability_warning(dsn) if config.replication.durability == "power" else ""
+    except DatabaseUnverified as error:
+        return Finding(str(error))
     except StorageError as error:
         return Finding(note=f"not checked: {error}")
     allowed = row[0] if row else 0
