@@ -1,8 +1,10 @@
-"""Asks where the backups of a game are to be copied, before its first deployment, and runs rclone."""
+"""Asks where the backups of a game are to be copied, before it is deployed, and runs rclone."""
 
 from __future__ import annotations
 
+import re
 import subprocess
+from pathlib import Path
 from typing import Final
 
 import click
@@ -10,11 +12,10 @@ import click
 from connserver.admin.backup.rclone import find_rclone
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.deploy import offsite
-from connserver.admin.deploy.machines import Deployment
 from connserver.admin.output_files import save
 from connserver.cli.host.deletions import is_attended
 from connserver.cli.output import TerminalProgress, echo
-from connserver.config import ClusterConfig
+from connserver.config import BackupConfig, ClusterConfig
 from connserver.errors import ClusterError
 
 NO_COPY: Final = "none"
@@ -29,7 +30,20 @@ def rclone_command(arguments: tuple[str, ...]) -> int:
     Examples:
       cs-cluster rclone config --config rclone.secret
     """
-    return subprocess.run([_find_rclone(), *arguments], check=False).returncode
+    status = subprocess.run([_find_rclone(), *arguments], check=False).returncode
+    named = re.search(r"\0--config[=\0]([^\0]+)", "\0".join(arguments))
+    if not status and named and arguments[0] == "config":
+        _pin_host_keys(Path(named[1]).absolute())
+    return status
+
+
+def _pin_host_keys(file: Path) -> None:
+    text = file.read_text("utf-8", "replace") if file.is_file() else ""
+    for name in re.findall(r"^\[(.+)\]", text, re.MULTILINE):
+        try:
+            RemoteCopy(BackupConfig(copy_to=f"{name}:", rclone_config_file=file), file.parent).environment()
+        except ClusterError as error:  # only the game's server may reach it, and then pins the key
+            echo(f"Note: {error}", err=True)
 
 
 def _find_rclone() -> str:
@@ -37,11 +51,17 @@ def _find_rclone() -> str:
         return find_rclone(show=progress.show, retry_s=0)
 
 
-def ask_for_destination(deployment: Deployment) -> bool:
-    """Ask at a terminal, if the deployment needs it. Returns whether that has changed cluster.toml."""
-    if not (is_attended() and offsite.needs_destination(deployment)):
+def require_destination(config: ClusterConfig, *, yes: bool, dry_run: bool = False) -> bool:
+    """Make the owner choose a destination or none. Returns whether that has changed cluster.toml."""
+    if not offsite.needs_destination(config):
         return False
-    config = deployment.release.config
+    if yes or not is_attended():
+        raise ClusterError(
+            f"{config.file.name} does not say where to copy backups, so a lost disk would lose the game; "
+            'under [backup], set copy_to to a remote (docs/backups.md), or write copy_to = "" to accept that'
+        )
+    if dry_run:
+        return False
     echo("Backups on the server are lost with its disk. rclone can copy them to S3, SFTP and more.", err=True)
     echo(f"Name a remote and a path, such as offsite:my-bucket/{config.cluster.name}.", err=True)
     destination = _prompt(config)

@@ -27,7 +27,7 @@ from connserver.config.load import load_for_other_host
 from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
-from tests.support.deployment import plan_deployment
+from tests.support.deployment import decline_offsite_copy, plan_deployment
 from tests.support.network import machines, possible
 from tests.support.shared import public_directory
 
@@ -171,6 +171,7 @@ class Fleet:
         words: str = "deploy",
     ) -> str:
         """At the output `interrupt_at`, destroy the machine `lose`, or else press Ctrl-C."""
+        decline_offsite_copy(self.game / "cluster.toml")
         (hosts := self.folder / "hosts").write_text(
             "".join(f"{self.addresses[n]} game.test\n" for n in self.servers)
         )

@@ -38,6 +38,8 @@ provider = "plugin"
 [[plugins]]
 path = "plugin"
 {PATIENT}
+[backup]
+copy_to = ""
 [gateway]
 files = "web"
 keepalive_ms = 20000

@@ -56,7 +56,7 @@ class Host:
     def edit(self, **changes: int) -> ClusterConfig:
         values = LAST_RUN | changes
         self.file.write_text(
-            '[cluster]\nname = "demo"\n'
+            '[cluster]\nname = "demo"\n[backup]\ncopy_to = ""\n'
             f"[storage]\ndsn = {json.dumps(self.dsn)}\nhistory_days = {values['history_days']}\n"
             f"[rooms]\nidle_s = {values['idle_s']}\n"
             f"[auth]\nsession_max_age_s = {values['session_max_age_s']}\n"
@@ -128,6 +128,7 @@ def test_startup_prompts_only_on_a_terminal(
     start = Mock(return_value=0)
     for module, name in ((up, "run_supervisor"), (dev, "run_supervisor"), (service, "install")):
         monkeypatch.setattr(module, name, start)
+    monkeypatch.setattr(service, "unit_file", lambda config, for_user: host.state / "unit")
     host.edit(history_days=0)
     assert "Not changing storage.history_days" in host.run(*words).stderr and start.call_count == 1
     monkeypatch.setattr(deletions, "is_attended", lambda: True)

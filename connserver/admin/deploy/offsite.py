@@ -1,4 +1,4 @@
-"""Sets up `[backup] copy_to` before the first deployment of a game, and tests the destination."""
+"""Sets up `[backup] copy_to` before a game is deployed, and tests the destination."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from typing import Final
 import tomlkit
 
 from connserver.admin.backup.remote_copy import RemoteCopy
-from connserver.admin.deploy.machines import Deployment
 from connserver.config import BackupConfig, ClusterConfig
 from connserver.config.editing import with_values
 from connserver.config.schema import RCLONE_PATH
@@ -22,12 +21,10 @@ from connserver.util.text_file import decode_text
 RCLONE_FILE: Final = "rclone.secret"
 
 
-def needs_destination(deployment: Deployment) -> bool:
-    """Whether this is a first deployment with backups, and its cluster.toml does not mention `copy_to`."""
-    if any(plan.server.command for plan in deployment.plans.values()):
-        return False
-    written = tomlkit.parse(deployment.release.settings).get("backup", {})
-    return bool(deployment.release.config.backup.every_hours) and "copy_to" not in written
+def needs_destination(config: ClusterConfig) -> bool:
+    """Whether cluster.toml neither mentions `copy_to` nor turns backups off."""
+    written = tomlkit.parse(decode_text(config.file.read_bytes())).get("backup", {})
+    return "copy_to" not in written and written.get("every_hours") != 0
 
 
 def rclone_file(config: ClusterConfig) -> Path:

@@ -1,4 +1,4 @@
-"""The first deployment asks where to copy backups, and accepts only a destination that works."""
+"""A deployment asks where to copy backups, and accepts only a destination that works."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from connserver.cli import offsite
+from connserver.cli import group, offsite
+from connserver.cli.host import service
 from connserver.config.load import load_for_other_host
+from connserver.errors import ClusterError
 
 
 @pytest.fixture
@@ -21,10 +23,11 @@ def file(tmp_path, monkeypatch) -> Path:
     return tmp_path / "cluster.toml"
 
 
-def ask(file: Path, answers: str = "", service: str = "") -> str:
-    release = Mock(config=load_for_other_host(file), settings=file.read_text())
-    deployment = Mock(release=release, plans={"host": Mock(server=Mock(command=service))})
-    command = click.Command("deploy", callback=lambda: offsite.ask_for_destination(deployment))
+def ask(file: Path, answers: str = "", *, yes: bool = False, dry_run: bool = False) -> str:
+    def deploy() -> None:
+        offsite.require_destination(load_for_other_host(file), yes=yes, dry_run=dry_run)
+
+    command = click.Command("deploy", callback=deploy)
     return CliRunner().invoke(command, input=answers, catch_exceptions=False).output
 
 
@@ -54,10 +57,27 @@ def test_a_refusal_is_remembered(file):
     assert ask(file) == ""
 
 
-def test_updates_scripts_and_games_without_backups_are_not_asked(file, monkeypatch):
-    assert ask(file, service="python -m connserver.cli up") == ""
-    with monkeypatch.context() as script:
-        script.setattr(offsite, "is_attended", lambda: False)
-        assert ask(file) == ""
-    file.write_text("backup.every_hours = 0\n")
-    assert ask(file) == ""
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize("yes", [False, True])
+def test_a_script_is_refused_until_the_settings_have_a_choice(file, monkeypatch, yes, dry_run):
+    monkeypatch.setattr(offsite, "is_attended", lambda: yes)
+    with pytest.raises(ClusterError, match='copy_to = ""'):
+        ask(file, yes=yes, dry_run=dry_run)
+    for choice in ('copy_to = ""', 'copy_to = "offsite:"', "every_hours = 0"):
+        file.write_text(f"backup.{choice}\n")
+        assert ask(file, yes=yes, dry_run=dry_run) == ""
+
+
+def test_a_dry_run_does_not_ask(file):
+    assert ask(file, dry_run=True) == ""
+
+
+@pytest.mark.linux("services use systemd")
+def test_only_a_new_service_needs_the_choice(file, monkeypatch):
+    unit = file.with_name("game.service")
+    monkeypatch.setattr(service, "unit_file", lambda config, for_user: unit)
+    monkeypatch.setattr(service, "install", install := Mock())
+    words = ["--cluster", str(file), "--state-dir", str(file.parent / "state"), "service", "install", "--yes"]
+    assert CliRunner().invoke(group, words).exit_code == 1 and not install.called
+    unit.touch()
+    assert CliRunner().invoke(group, words).exit_code == 0 and install.called
