@@ -7,8 +7,9 @@ provider. If it cannot reach them, that is only a note, because it may be runnin
 from __future__ import annotations
 
 import os
+import stat
 import tomllib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
@@ -61,10 +62,10 @@ def file_faults(config: ClusterConfig) -> list[Fault]:
                 faults.append(Fault(str(config.auth.secret_file), 0, problem))
     except ConfigError as error:
         faults += error.faults
-    others = {config.auth.secret_file, *config.alerts.files}
-    if config.gateway.tls_certificate_file != config.gateway.tls_key_file:
-        others.add(config.gateway.tls_certificate_file)
-    faults += _exposure_faults(config, (file for file in secret_files(config) if file not in others))
+    for file in _exposed_files(config):
+        # Sharing with a group, such as ssl-cert, is deliberate. An alert's URL gives no access to the game.
+        if file.stat().st_mode & stat.S_IROTH and file not in config.alerts.files:
+            faults.append(Fault(str(file), 0, _chmod_advice(file)))
     if config.https.domain and (reason := system.why_unsupported("domain")):
         faults.append(Fault(config.file.name, 0, reason))
     elif config.obtains_certificate and find_spec("acme") is None:
@@ -102,16 +103,21 @@ def certificate_problem(config: ClusterConfig) -> Finding:
 
 
 def exposed_secrets(config: ClusterConfig) -> Finding:
-    """Note the files under [alerts] that other users can read. `file_faults` refuses the other secrets."""
-    return Finding(note="; ".join(fault.message for fault in _exposure_faults(config, config.alerts.files)))
+    """Note the secret files that other users can read. `file_faults` checks the login secret."""
+    return Finding(note="; ".join(f"{file}: {_chmod_advice(file)}" for file in _exposed_files(config)))
 
 
-def _exposure_faults(config: ClusterConfig, files: Iterable[Path]) -> Iterator[Fault]:
-    for file in files:
+def _exposed_files(config: ClusterConfig) -> Iterator[Path]:
+    files = {*secret_files(config)} - {config.auth.secret_file, config.gateway.tls_certificate_file}
+    for file in sorted(filter(None, {*files, config.gateway.tls_key_file})):
         with suppress(OSError), file.open("rb") as stream:
             owner = Locations(config).owner
             if system.is_exposed(stream.fileno(), owner=owner.uid, trusted_group=owner.gid):
-                yield Fault(str(file), 0, f"other users can read this secret: run `chmod 600 {file}`")
+                yield file
+
+
+def _chmod_advice(file: Path) -> str:
+    return f"other users can read this secret: run `chmod 600 {file}`"
 
 
 def unreadable_secrets(config: ClusterConfig) -> Finding:
