@@ -264,7 +264,7 @@ def test_only_a_real_change_is_listed_and_overwrites_another_deployment(plan):
 @pytest.fixture
 def with_webhook(plan, tmp_path):
     def with_webhook(*numbers):
-        settings = f'{SETTINGS}[alerts]\nwebhook_file = "webhook.secret"\n'
+        settings = f'{SETTINGS}[alerts]\nwebhook_file = "webhook.secret"\n[backup]\ncopy_to = ""\n'
         names = ("webhook.secret", "cluster.secret")
         for name in names:
             (tmp_path / name).write_text("new" * 20)
@@ -394,7 +394,7 @@ def test_groups_are_split_only_with_a_consent_of_their_own(
     server.run = Mock()
     monkeypatch.setattr(machines, "plan_machines", Mock(return_value=deployment))
     monkeypatch.setattr(execution.Execution, "run", lambda self: is_deployed)
-    monkeypatch.setattr("connserver.cli.offsite.ask_for_destination", lambda deployment: False)
+    monkeypatch.setattr("connserver.cli.offsite.require_destination", lambda config, **_: False)
     monkeypatch.setattr(deploy, "confirm", Mock())
     monkeypatch.setattr(deploy, "at_terminal", lambda: True)
     settings = {"cluster": tmp_path / "cluster.toml"}

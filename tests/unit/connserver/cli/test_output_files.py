@@ -128,7 +128,7 @@ def test_a_handwritten_unit_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     unit = tmp_path / "units" / "connserver-demo.service"
     unit.parent.mkdir()
     unit.write_text("[Service]\nNice=-5\n")
-    (tmp_path / "cluster.toml").touch()
+    (tmp_path / "cluster.toml").write_text('backup.copy_to = ""')
     monkeypatch.setattr(service, "unit_file", lambda config, for_user: unit)
     monkeypatch.setattr(service, "BOOTED", tmp_path / "no systemd")
     words = ["--cluster", str(tmp_path / "cluster.toml"), "--state-dir", str(tmp_path / "state"), "service"]
