@@ -1,4 +1,4 @@
-"""Edits the last release's tests as the changelog tells users to, where a step is a mere rename."""
+"""Edits the last release's tests as the changelog tells users to, where a step is mechanical."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ RENAMED_ARGUMENTS = {"partitions": "groups"}
 
 
 def apply_upgrade_steps(folder: Path) -> None:
-    """Rename these arguments in the Python files below a folder.
+    """Rename these arguments in the Python files below a folder, and edit their declarations.
 
     Helpers pass an argument on, some of them in `**options`, so their parameters are renamed too.
     """
@@ -19,6 +19,23 @@ def apply_upgrade_steps(folder: Path) -> None:
             source = path.read_text(encoding="utf-8")
             if f"{old}=" in source or f"{old}:" in source:
                 path.write_text(_with_name_replaced(source, old, new), encoding="utf-8")
+    for path in folder.rglob("*.py"):
+        source = path.read_text(encoding="utf-8")
+        if "plugin.http(" in source or "unique=" in source:
+            path.write_text(_with_safe_declarations(source), encoding="utf-8")
+
+
+def _with_safe_declarations(source: str) -> str:
+    """Give keyed routes a `verify`, and remove `unique` from players. Delete this after the next release."""
+    tree = ast.parse(source)
+    for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
+        names = {each.arg for each in call.keywords}
+        written = ast.unparse(call)
+        if written.startswith("plugin.http(") and {"key", None} & names and "verify" not in names:
+            call.keywords.append(ast.keyword("verify", ast.Name("bool")))
+        elif written.startswith("plugin.kind('player'"):
+            call.keywords = [each for each in call.keywords if each.arg != "unique"]
+    return ast.unparse(tree)
 
 
 def _with_name_replaced(source: str, old: str, new: str) -> str:
