@@ -32,7 +32,7 @@ class Accounts(Part):
         plugin = Plugin("game", "1.0")
         Accounts(plugin, "account")
 
-    Set `[auth] provider = "plugin"` in `cluster.toml`, and connect with the client's option `keep`. Clients
+    Connect with the client's option `keep`. A public game needs `[auth] provider = "plugin"`. Clients
     then call [methods](players.md#client-methods) such as `account.register`, and can sign in with the
     [`providers`](sign-in.md).
 
