@@ -24,6 +24,7 @@ from connserver.auth.identity import UserIdentity, user_name
 from connserver.auth.jwks import FetchedKeys
 from connserver.auth.keys import PARSE_ERRORS, FileKeys, Key, KeySource
 from connserver.config import AuthConfig
+from connserver.config.schema import ANY_AUDIENCE
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE, GUEST_ROLE, LARGEST_INTEGER, SESSION_ROLES
 from connserver.protocol.model import Message, is_name
@@ -66,7 +67,8 @@ class Tokens:
         self._config = config
         self._keys = keys
         self._registry = _Registry(algorithms)
-        expected = {"iss": config.jwt_issuer, "aud": config.jwt_audience}
+        audience = "" if config.jwt_audience == ANY_AUDIENCE else config.jwt_audience
+        expected = {"iss": config.jwt_issuer, "aud": audience}
         self._expected = {claim: value for claim, value in expected.items() if value}
 
     @property

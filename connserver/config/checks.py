@@ -18,7 +18,7 @@ from connserver import system
 from connserver.config.ports import node_ports, ranges
 from connserver.config.positions import Where
 from connserver.config.reading import Problem
-from connserver.config.schema import JWT_SHARED, ClusterConfig, Endpoint, NodeConfig
+from connserver.config.schema import ANY_AUDIENCE, JWT_SHARED, ClusterConfig, Endpoint, NodeConfig
 from connserver.limits import MIN_HISTORY_BYTES
 from connserver.util.addresses import is_loopback, is_wildcard
 
@@ -247,11 +247,27 @@ def _check_token_key(config: ClusterConfig) -> Iterator[Problem]:
             ("auth", "jwks"),
             f"there are also keys in {auth.secret_file}; remove jwks, or do not set that file",
         )
-    if auth.jwks.startswith("https:") and not (auth.jwt_issuer or auth.jwt_audience):
+
+
+def _check_audience(config: ClusterConfig) -> Iterator[Problem]:
+    """Public keys can be a shared provider's, whether they come from a URL or from a file."""
+    auth = config.auth
+    has_public_keys = auth.jwks or {*auth.jwt_algorithms}.isdisjoint(JWT_SHARED)
+    if auth.provider != "jwt" or not has_public_keys or not auth.jwt_algorithms:
+        return
+    if auth.jwt_audience not in ("", ANY_AUDIENCE):
+        return
+    where = ("auth", "jwks" if auth.jwks else "provider")
+    if not auth.jwt_audience and "auth.jwt_audience" not in (config.local.opt_outs or ()):
         yield Problem(
-            ("auth", "jwks"),
-            "the provider also signs tokens for other applications, which would be accepted here; set "
-            "jwt_issuer or jwt_audience, or both",
+            where,
+            "tokens that the provider signs for other applications would be accepted here; set jwt_audience "
+            "to the `aud` of your game's tokens. If they have none, and the issuer serves only your game, "
+            'write jwt_audience = "*", or "" until an upgrade from 0.9.0 is finished',
+        )
+    elif auth.jwks.startswith("https:") and not auth.jwt_issuer:
+        yield Problem(
+            where, "the tokens of all the provider's customers would be accepted here; set jwt_issuer"
         )
 
 
@@ -317,7 +333,7 @@ def _check_https_ports(config: ClusterConfig) -> Iterator[Problem]:
 
 def _check_backup_schedule(config: ClusterConfig) -> Iterator[Problem]:
     if config.backup.copy_to and not config.backup.every_hours:
-        yield Problem(("backup", "copy_to"), "no backups are taken, so none are copied; set every_hours = 24")
+        yield Problem(("backup", "copy_to"), "every_hours = 0 leaves no backups to copy; remove that line")
 
 
 def _check_alert_files(config: ClusterConfig) -> Iterator[Problem]:
@@ -449,6 +465,7 @@ CHECKS: Final[tuple[tuple[str, Check], ...]] = (
     ("nodes.gateways gateway.trusted_proxies auth.provider auth.allow_anonymous", _check_anonymous_logins),
     ("auth.provider auth.secret_file auth.jwks secrets.auth_secret_file", _check_token_key),
     ("auth.provider auth.jwt_algorithms auth.jwks", _check_jwt_algorithms),
+    ("auth.provider auth.jwt_algorithms auth.jwks auth.jwt_issuer auth.jwt_audience", _check_audience),
     ("auth.provider plugins plugins.groups", _check_plugin_provider),
     (
         "gateway.tls_certificate_file gateway.tls_key_file secrets.tls_certificate_file secrets.tls_key_file",

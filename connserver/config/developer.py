@@ -1,6 +1,6 @@
 """The configuration overrides of `cs-cluster dev`.
 
-Logins need no credentials, so the gateways listen only on loopback and on an address that the developer
+Test users need no credentials, so the gateways listen only on loopback and on an address that the developer
 names. A game in development has neither a domain nor scheduled backups, and sends no alerts.
 """
 
@@ -66,9 +66,15 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
         gateway=gateway,
         auth=replace(auth, allow_anonymous=True),
         https=HttpsConfig(),
-        backup=BackupConfig(),
+        backup=BackupConfig(every_hours=0),
         alerts=AlertsConfig(),
-        local=replace(config.local, open_login=True, lag_ms=developer.lag_ms, debug=developer.debug),
+        local=replace(
+            config.local,
+            open_login=True,
+            dev_provider=config.auth.provider,
+            lag_ms=developer.lag_ms,
+            debug=developer.debug,
+        ),
     )
 
 

@@ -28,9 +28,9 @@ from connserver.config.local import (
 )
 from connserver.config.positions import Positions, Where, read_toml
 from connserver.config.reading import InvalidValue, Problem, Reader, absolute, did_you_mean
-from connserver.config.safe_defaults import opt_outs_in, with_safe_defaults
-from connserver.config.schema import ClusterConfig, ClusterSection, LocalConfig, SecretFiles
+from connserver.config.schema import OPT_OUTS, ClusterConfig, ClusterSection, LocalConfig, SecretFiles
 from connserver.config.service_unit import runs_as_service, service_state_dir
+from connserver.config.shared import written_opt_out_keys
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, parse_dsn
@@ -111,14 +111,14 @@ def load_cluster(
         faults.place(source.name, source.text, source.problems)
     if document is not None and document.whole:
         faulty = reader.faulty.union(*(source.faulty for source in sources))
-        config = _with_local(config, sources, environ)
+        config = _with_opt_outs(_with_local(config, sources, environ), document)
         if flags is not None and flags.developer is not None:
             config = for_developer(config, flags.developer)
         elif flags is None or flags.recalls_node:
             config = _with_last_node(config)
         if not config.local.open_login:
             is_service = runs_as_service(config.cluster.name, file, config.local.state_dir)
-            config = _with_defaults(config, document, is_service=is_service)
+            config = config.with_setting("local.is_service", is_service)
         if "partition_groups" not in (document.values or {}).get("cluster", {}) and "nodes" not in faulty:
             number = groups_without_setting(config)
             config = replace(config, cluster=replace(config.cluster, partition_groups=number))
@@ -144,7 +144,7 @@ def load_for_other_host(path: Path) -> ClusterConfig:
         config = replace(config, **reader.document(document.values))
         config = _with_jwks(config, document.values.get("auth"), reader)
         faults.place(document.name, document.text, reader.problems)
-        config = _with_defaults(config, document, is_service=True)
+        config = _with_opt_outs(config, document).with_setting("local.is_service", True)
     faults.raise_if_any()
     return config
 
@@ -296,9 +296,13 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     )
 
 
-def _with_defaults(config: ClusterConfig, document: Document, *, is_service: bool) -> ClusterConfig:
-    local = replace(config.local, is_service=is_service, opt_outs=opt_outs_in(document.values or {}))
-    return with_safe_defaults(replace(config, local=local))
+def _with_opt_outs(config: ClusterConfig, document: Document) -> ClusterConfig:
+    """Record which safe defaults the file turns off, and which of these settings it has otherwise."""
+    written = list(written_opt_out_keys(document.values or {}))
+    opt_outs = tuple(key for key in written if config.setting(key) == OPT_OUTS[key])
+    explicit = tuple(key for key in written if key not in opt_outs)
+    local = replace(config.local, opt_outs=opt_outs, has_all_opt_outs=True, explicit=explicit)
+    return replace(config, local=local)
 
 
 def _with_last_node(config: ClusterConfig) -> ClusterConfig:

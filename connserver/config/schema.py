@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass, replace
+from dataclasses import Field, dataclass, field, fields, is_dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
@@ -118,6 +118,20 @@ RCLONE_PATH: Final = Form(
 JWT_SHARED: Final = ("HS256", "HS384", "HS512")
 JWT_SIGNED: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 JWT_ALGORITHM: Final = OneOf((*JWT_SHARED, *JWT_SIGNED))
+ANY_AUDIENCE: Final = "*"
+
+OPT_OUTS: Final[Mapping[str, str | int]] = {
+    "replication.durability": "process",
+    "backup.every_hours": 0,
+    "auth.jwt_roles_expire": False,
+    "auth.jwt_audience": "",
+    "rooms.open": True,
+}
+"""The values that turn a safe default off. They count only on machines whose own cluster.toml has them.
+
+They are the defaults of 0.9.0, which omits them from shared settings and hashes. This release does the same,
+because both must derive the same text from one file, or an upgrade would look like an edit.
+"""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -212,10 +226,9 @@ class ReplicationConfig:
     """`[replication]`: when an entry is committed, and when a silent node is suspected to have crashed.
 
     Heartbeats are sent at least three times in `suspicion_ms`, whatever `heartbeat_ms` says.
-    If cluster.toml omits `durability`, `safe_defaults` chooses it.
     """
 
-    durability: Literal["process", "power"] = rolling("process")
+    durability: Literal["process", "power"] = rolling("power")
     reads: Literal["lease", "quorum"] = rolling("lease")
     heartbeat_ms: Annotated[int, Range(5, 10_000)] = rolling(60)
     suspicion_ms: Annotated[int, Range(30, 60_000)] = rolling(180)
@@ -266,18 +279,18 @@ class AuthConfig:
     jwt_leeway_s: Annotated[int, Range(0, 600)] = rolling(30)
     jwt_user_claim: str = rolling("sub")
     jwt_roles_claim: str = rolling("roles")
-    jwt_roles_expire: bool = rolling(False)
+    jwt_roles_expire: bool = rolling(True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomsConfig:
     """`[rooms]`: rooms whose kind no plugin declares.
 
-    If `open`, clients can join them and send messages; otherwise only plugins decide that. An empty room
-    keeps its history and event count for `idle_s`.
+    If `open`, clients can join them and send messages; otherwise only plugins decide that. None: they are
+    open while the cluster has no plugins. An empty room keeps its history and event count for `idle_s`.
     """
 
-    open: bool = rolling(True)
+    open: bool | None = rolling(None)
     idle_s: Annotated[int, Range(1, 31_536_000)] = rolling(600)
 
 
@@ -343,7 +356,7 @@ class BackupConfig:
     `directory`: None for one in the state directory. `copy_to`: a destination for rclone, or "".
     """
 
-    every_hours: Annotated[int, Range(0, 168)] = rolling(0)
+    every_hours: Annotated[int, Range(0, 168)] = rolling(24)
     at: Annotated[str, TIME_OF_DAY] = rolling("04:00")
     keep: Annotated[int, Range(1, 10_000)] = rolling(7)
     continuous: bool = rolling(True)
@@ -388,7 +401,7 @@ class SecretFiles:
 class LocalConfig:
     """This host's own settings, from local.toml, `CS_…` variables and flags.
 
-    Only `cs-cluster dev` sets `open_login` (a client without credentials can log in under any name), `lag_ms`
+    Only `cs-cluster dev` sets `open_login` (a client without credentials can log in as a test user), `lag_ms`
     (the round-trip delay that gateways add) and `debug` (workers may stop in a debugger, so nothing that
     waits for one times out). `replaced` lists the settings that this host overrides, such as `log.level`,
     with their values in cluster.toml.
@@ -398,6 +411,8 @@ class LocalConfig:
     state_dir: Path = stopped(Path(os.devnull, "state"))
     """The default cannot exist, so a configuration that is built in code never finds a real cluster."""
     open_login: bool = stopped(False)
+    dev_provider: str = stopped("")
+    """The login provider in cluster.toml under `dev`, which may run another one; otherwise ""."""
     lag_ms: int = stopped(0)
     debug: bool = stopped(False)
     page_listen: str = stopped("")
@@ -414,9 +429,11 @@ class LocalConfig:
     is_service: bool = rolling(False)
     """Whether a system service runs the cluster, or `deploy` is about to install one."""
     opt_outs: tuple[str, ...] | None = rolling(None)
-    """See `safe_defaults`. None if they do not apply, as under `dev`."""
-    derived: tuple[str, ...] = rolling(())
-    """The settings whose values come from `safe_defaults`."""
+    """The OPT_OUTS in this host's cluster.toml. None if no file was read."""
+    has_all_opt_outs: bool = rolling(False)
+    """False if 0.9.0 has read the file, which records none of `[auth]` and `[rooms]`."""
+    explicit: tuple[str, ...] = rolling(())
+    """The keys of OPT_OUTS that are set to another value, which is shared even if it is the default."""
 
 
 ONE_NODE: Final = (NodeConfig(name="n1", gateways=(Endpoint("127.0.0.1", 9_000),)),)
@@ -517,7 +534,7 @@ class ClusterConfig:
         if is_dataclass(value):
             chosen = [item for item in fields(value) if only is None or change_of(item) is only]
             own = (item for item in chosen if not _is_of_host(value, item.name))
-            keys = sorted(item.name for item in own if getattr(value, item.name) != item.default)
+            keys = sorted(item.name for item in own if getattr(value, item.name) != _unhashed(item))
             text = ",".join(f"{key}={self._canonical(getattr(value, key))}" for key in keys)
             return f"{{{text}}}" if keys else ""
         if isinstance(value, Path) and value.is_relative_to(self.file.parent):
@@ -568,6 +585,11 @@ OTHER_LIMIT: Final = Range(1, 1 << 31)
 def settings_of(sections: Mapping[str, str]) -> str:
     """Combine the section digests into one hash of all shared settings."""
     return _hash(repr(sorted(sections.items())))
+
+
+def _unhashed(item: Field[Any]) -> object:
+    """The value of a setting that hashes omit."""
+    return next((value for key, value in OPT_OUTS.items() if key.endswith(f".{item.name}")), item.default)
 
 
 def _is_of_host(section: Any, key: str) -> bool:

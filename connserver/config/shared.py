@@ -4,13 +4,14 @@ Each host combines this string with its own settings: local.toml, the paths of s
 of cluster.toml, which plugin paths are relative to. The cluster's identity is not included, nor is the DSN,
 which may contain a password.
 
-Defaults are omitted and unknown keys are ignored, so that two releases can exchange the string.
+Defaults are omitted and unknown keys are ignored, so that two releases can exchange the string. For the
+exceptions, see `OPT_OUTS`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import Field, fields, replace
 from hashlib import blake2b
 from pathlib import Path
@@ -19,8 +20,7 @@ from typing import Any, Final, get_args
 from connserver.config.changes import Change, change_of
 from connserver.config.differences import Difference, differences
 from connserver.config.reading import Reader
-from connserver.config.safe_defaults import with_safe_defaults, without_safe_defaults
-from connserver.config.schema import CLUSTER_SECTIONS, HOST_KEYS, ClusterConfig, Endpoint
+from connserver.config.schema import CLUSTER_SECTIONS, HOST_KEYS, OPT_OUTS, ClusterConfig, Endpoint
 from connserver.protocol.introspection import hints_of
 
 NOT_SHARED: Final = frozenset({"file", "local"})
@@ -28,7 +28,6 @@ NOT_SHARED: Final = frozenset({"file", "local"})
 
 def shared_text(config: ClusterConfig) -> str:
     """Serialize a configuration's shared settings. Equal strings mean equal settings."""
-    config = without_safe_defaults(config)
     for key, value in config.local.replaced:
         config = config.with_setting(key, value)
     document = {name: _document(config, section, getattr(config, name)) for name, section in _sections()}
@@ -64,8 +63,20 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     for key, _ in config.local.replaced:
         replaced.append((key, merged.setting(key)))
         merged = merged.with_setting(key, config.setting(key))
-    local = replace(config.local, replaced=tuple(replaced), derived=())
-    return with_safe_defaults(replace(merged, local=local))
+    explicit = tuple(written_opt_out_keys(known))
+    for key in config.local.opt_outs or ():
+        if key not in explicit:
+            merged = merged.with_setting(key, OPT_OUTS[key])
+    return replace(merged, local=replace(config.local, replaced=tuple(replaced), explicit=explicit))
+
+
+def written_opt_out_keys(document: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the keys of OPT_OUTS that a parsed cluster.toml, or parsed shared settings, set to any value."""
+    for key in OPT_OUTS:
+        section, _, name = key.partition(".")
+        table = document.get(section)
+        if isinstance(table, dict) and name in table:
+            yield key
 
 
 def changes(old: str, new: str) -> list[Difference]:
@@ -135,9 +146,15 @@ def _document(config: ClusterConfig, section: Field[Any], value: Any) -> Any:
     """Convert a section, or a list of tables, to its form in cluster.toml."""
     if isinstance(value, tuple):
         return [_document(config, section, table) for table in value]
-    shared = [item for item in fields(value) if _is_shared(section, item)]
-    changed = [item.name for item in shared if getattr(value, item.name) != item.default]
-    return {name: _to_toml_value(config, getattr(value, name)) for name in changed}
+    document = {}
+    for item in fields(value):
+        key = f"{section.name}.{item.name}"
+        setting = getattr(value, item.name)
+        is_opt_out = key in OPT_OUTS and setting == OPT_OUTS[key]
+        is_set = setting != item.default or key in config.local.explicit
+        if _is_shared(section, item) and is_set and not is_opt_out:
+            document[item.name] = _to_toml_value(config, setting)
+    return document
 
 
 def _to_toml_value(config: ClusterConfig, value: Any) -> Any:

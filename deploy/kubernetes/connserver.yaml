@@ -34,9 +34,6 @@ data:
     [auth]
     provider = "hmac"
 
-    [rooms]
-    open = false                 # only plugins add members and send, so clients cannot bypass the chat plugin
-
     # To run your own game instead, add it to the image, and replace [auth] and [[plugins]] with
     # the [auth], [gateway] and [[plugins]] of its cluster.toml.
     [[plugins]]

@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import get_args, get_type_hints
 
 from connserver import limits
-from connserver.config.safe_defaults import OPT_OUTS
 from connserver.config.schema import LIMIT_RANGES, ClusterConfig, Range
 from connserver.runtime.metric_catalogue import METRICS
 from partition.kernel.handlers import policies
@@ -71,8 +70,6 @@ def setting_rows(section: type, meanings: dict[str, str]) -> Iterator[tuple[str,
         rules = [LIMIT_RANGES[key.name]] if section is limits.Limits else get_args(hints[key.name])
         allowed = "".join(f"{rule.low:,} to {rule.high:,}" for rule in rules if isinstance(rule, Range))
         default = {MISSING: "required", None: "none"}.get(key.default) or f"`{json.dumps(key.default)}`"
-        if any(setting.endswith(f".{key.name}") for setting in OPT_OUTS):
-            default = "[automatic](#automatic-defaults)"
         meaning = re.sub(r'"[^"]*"', r"`\g<0>`", meanings[key.name])
         yield f"`{key.name}`", default, allowed, re.sub(r"docs/(\S+)\.md", r"[\1](../\1.md)", meaning)
 

@@ -15,8 +15,7 @@ from typing import Final
 import tomlkit
 
 from connserver.config import ClusterConfig
-from connserver.config.safe_defaults import OPT_OUTS
-from connserver.config.schema import Endpoint
+from connserver.config.schema import OPT_OUTS, Endpoint
 from connserver.config.shared import shared_text
 from connserver.util.addresses import is_loopback, is_wildcard
 
@@ -62,7 +61,7 @@ def _without_secrets(dsn: str) -> str:
 
 
 def for_one_machine(text: str) -> tuple[str, list[str]]:
-    """Remove the database, other machines, domain, backups and alerts from the settings, and say so.
+    """Remove the database, other machines, domain, [backup] and alerts from the settings, and say so.
 
     The original cluster may still be running, and a restored copy must not contact any part of it.
     """
@@ -76,8 +75,8 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
     if domain := document.pop("https", {}).get("domain"):
         notes.append(f"no domain instead of {domain}")
     backup = document.pop("backup", {})
-    if backup.get("every_hours") or backup.get("copy_to"):
-        notes.append("no scheduled backups")
+    if backup.get("directory") or backup.get("copy_to"):
+        notes.append("backups only in this machine's state directory")
     if document.pop("alerts", {}):
         notes.append("no webhook or heartbeat")
     nodes = document.get("nodes", [])

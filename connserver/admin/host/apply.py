@@ -129,11 +129,12 @@ def plan_apply(
     )
     if plugins := [each.setting for each in change.differences if each.change is Change.PLUGINS]:
         notes.append(f"{listed(plugins)}: {PLUGINS_STAY}")
-    opt_outs = [each.setting for each in change.differences if each.setting in (config.local.opt_outs or ())]
+    own_opt_outs = {*(config.local.opt_outs or ()), *(first.local.opt_outs or ())}
+    opt_outs = [each.setting for each in change.differences if each.setting in own_opt_outs]
     if opt_outs and len(running) < len(config.nodes):
         notes.append(
-            f"{listed(opt_outs)}: each machine keeps its safe default until its own {config.file.name} turns "
-            "it off. Apply this edit on the other machines too, or use `cs-cluster deploy`."
+            f"{listed(opt_outs)}: each machine's own {config.file.name} decides whether the safe default is "
+            "turned off. Apply this edit on the other machines too, or use `cs-cluster deploy`."
         )
     if first.https.domain not in ("", config.https.domain) and config.obtains_certificate:
         notes.append(

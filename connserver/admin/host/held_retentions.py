@@ -14,7 +14,6 @@ from connserver import system
 from connserver.admin.host.deletions import RetentionChange, lowered_at_start
 from connserver.admin.output_files import write_errors
 from connserver.config import ClusterConfig
-from connserver.config.safe_defaults import with_safe_defaults, without_safe_defaults
 from connserver.util.files import replace_file
 
 CONFIRMED_FILE: Final = "retentions.confirmed"
@@ -39,10 +38,9 @@ def hold_retentions(config: ClusterConfig) -> ClusterConfig:
     """Return the configuration for a start, which uses up any confirmation."""
     changes = unconfirmed_retentions(config)
     system.remove_file(_file(config), missing_ok=True)
-    config = without_safe_defaults(config)
     for change in changes:
         config = config.with_setting(change.retention.setting, change.old)
-    return with_safe_defaults(config)
+    return config
 
 
 def _file(config: ClusterConfig) -> Path:

@@ -37,7 +37,6 @@ from connserver.config import is_one_machine
 from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
 from connserver.config.differences import Difference, differences, listed
-from connserver.config.safe_defaults import with_safe_defaults
 from connserver.config.serialization import without_secrets
 from connserver.config.shared import (
     digest_of,
@@ -111,9 +110,7 @@ def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig
             "change that, run `cs-cluster down`, then `cs-cluster up`"
         )
     local = replace(new, node=old.node, state_dir=old.state_dir)
-    if old.opt_outs is None:  # the safe defaults do not apply under `dev`
-        local = replace(local, opt_outs=None)
-    return without_secrets(with_safe_defaults(replace(config, local=local)))
+    return without_secrets(replace(config, local=local))
 
 
 def refuse_full_stop(changes: Sequence[Difference]) -> None:
@@ -133,7 +130,7 @@ def plan_change(
 
     Raises ClusterError for a change between one machine and several, except to a single node.
     """
-    config = with_safe_defaults(config)  # the number of machines may have changed
+    running = {node: _with_unrecorded_opt_outs(old, config) for node, old in running.items()}
     text = shared_text(config)
     first = next(iter(running.values()))
     # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
@@ -166,6 +163,14 @@ def plan_change(
         nodes=restarting,
         locally_changed=locally_changed,
     )
+
+
+def _with_unrecorded_opt_outs(running: ClusterConfig, config: ClusterConfig) -> ClusterConfig:
+    """A supervisor of 0.9.0 knows no opt-outs of [auth] and [rooms], and would never restart for them."""
+    if running.local.has_all_opt_outs:
+        return running
+    unrecorded = (key for key in config.local.opt_outs or () if key.startswith(("auth.", "rooms.")))
+    return running.with_setting("local.opt_outs", (*(running.local.opt_outs or ()), *unrecorded))
 
 
 def _require_shareable(running: Mapping[str, ClusterConfig]) -> None:

@@ -58,7 +58,7 @@ const NewestFirst = ({ title, head, rows }) => {
 
 const RestorePoints = ({ points: { periods, marks, needs_cluster_id: needsId } }) => {
   if (!periods.length) {
-    return html`<p class="empty"><${Message} text=${"No backups yet. They are written if `every_hours` is set under `[backup]`."} /></p>`;
+    return html`<p class="empty"><${Message} text=${"No backups yet. A running game writes them, except under `dev`."} /></p>`;
   }
   const command = (row, option) => {
     const game = needsId ? ` --cluster-id ${row.cluster_id}` : "";

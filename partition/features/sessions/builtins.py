@@ -51,7 +51,8 @@ class BuiltinServices(Struct, frozen=True, kw_only=True):
     players: Players
     limits: Limits
     keepalive_ms: int
-    open_rooms: bool
+    open_rooms: bool | None
+    """None: undeclared rooms are open until a plugin is attached."""
 
 
 Run = Callable[[BuiltinServices, Session, PendingRequest, Message], Message | None]
@@ -345,7 +346,11 @@ def _is_open(services: BuiltinServices, room: str) -> bool:
     kind = services.core.plugins.room_kind(room)
     if kind is not PLAIN:
         return kind.declared.open
-    return services.open_rooms or room.startswith((BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, WATCH_PREFIX))
+    if room.startswith((BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, WATCH_PREFIX)):
+        return True
+    if services.open_rooms is None:
+        return not services.core.plugins.plugins
+    return services.open_rooms
 
 
 def _require_open(services: BuiltinServices, room: str) -> None:

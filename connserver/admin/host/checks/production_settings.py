@@ -26,7 +26,8 @@ def setting_faults(config: ClusterConfig) -> Iterator[Problem]:
     if config.auth.provider == "anonymous":
         yield Problem(
             ("auth", "provider"),
-            'anyone can log in as any player; add `Accounts` and set provider = "plugin", or use tokens',
+            'without a login handler, anyone can log in by name; add `Accounts` and set provider = "plugin", '
+            "or use tokens",
         )
     has_entrance = _has_proxy(config) or config.https.domain
     if not has_entrance and gateway.tls_certificate_file is None:
@@ -49,7 +50,7 @@ def setting_faults(config: ClusterConfig) -> Iterator[Problem]:
     if config.rooms.open and config.plugins:  # without plugins, relaying is all that the cluster does
         yield Problem(
             ("rooms", "open"),
-            "clients can join and send to any undeclared room, bypassing your plugins; set open = false "
+            "clients can join and send to any undeclared room, bypassing your plugins; remove open = true "
             "under [rooms]",
         )
     if not is_one_machine(config.nodes) and config.cluster_secret_file is None:
@@ -67,8 +68,6 @@ def setting_advice(config: ClusterConfig) -> Iterator[Problem]:
     for limit in ("logins_per_minute", "new_users_per_hour"):
         if not getattr(config.limits, limit):
             yield Problem(("limits", limit), f"{limit} = 0 lets one address flood the game; remove it")
-    if config.auth.provider == "jwt" and not config.auth.jwt_roles_expire:
-        yield Problem(("auth", "jwt_roles_expire"), "roles outlive their tokens; set jwt_roles_expire = true")
     if _is_local(config.auth.jwks):
         yield Problem(("auth", "jwks"), "the identity provider is on this machine; check that it is no mock")
     if not config.alerts.webhook_file:
@@ -115,12 +114,12 @@ def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
             ("nodes",),
             f"{FEW_MACHINES}; {copies}grow to three machines with `cs-cluster deploy` or `node invite`",
         )
-        if config.replication.durability == "process":
-            yield Problem(
-                ("replication", "durability"),
-                "a power failure loses the last seconds, including purchases, and needs a manual recovery; "
-                'set durability = "power" under [replication]',
-            )
+    if config.replication.durability == "process":
+        yield Problem(
+            ("replication", "durability"),
+            "a power failure loses the last seconds, including purchases, and needs a manual recovery; "
+            'remove durability = "process" under [replication]',
+        )
     if config.backup.every_hours and not config.backup.copy_to:
         yield Problem(("backup", "copy_to"), "backups are lost with this machine; set copy_to under [backup]")
     if not config.storage.history_days:
