@@ -3,8 +3,8 @@
 A gateway verifies tokens itself (`connserver.auth`), so that clients can log in while a group has no
 worker.
 
-Invariant: a user name is accepted only from a verified token, with the provider `anonymous`, after a plugin
-at the user's home group has accepted it, or in `cs-cluster dev`.
+Invariant: a user name that is not from a verified token has a `proof`. The worker of the user's home group
+decides about it, because only that worker knows whether a plugin has a login handler at this moment.
 """
 
 from __future__ import annotations
@@ -44,9 +44,7 @@ class Authenticator(Protocol):
 
 
 class Anonymous:
-    """Accepts any user name, for development. Guests get a generated name, which persists if they have a
-    key.
-    """
+    """Passes on any user name. Guests get a generated name, which persists if they have a key."""
 
     __slots__ = ("_nonce", "implicit")
     problem = ""
@@ -62,8 +60,8 @@ class Anonymous:
         """The user named in `user`, else the player with the key in `token`, else a new guest."""
         user = _claimed_user(message)
         if user is None or user == "":
-            return UserIdentity(GUEST + self._nonce(), (GUEST_ROLE,))
-        return UserIdentity(user_name(user, "bad_argument"))
+            return UserIdentity(GUEST + self._nonce(), (GUEST_ROLE,), proof=_proof(message))
+        return UserIdentity(user_name(user, "bad_argument"), proof=_proof(message))
 
 
 class ByPlugin:
@@ -80,14 +78,11 @@ class ByPlugin:
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
         """The user named in `user`, else the player with the key in `token`, with all fields as `proof`."""
-        user = user_name(_claimed_user(message), "unauthorized")
-        return UserIdentity(
-            user, proof={name: value for name, value in message.items() if name not in ("msg", "id")}
-        )
+        return UserIdentity(user_name(_claimed_user(message), "unauthorized"), proof=_proof(message))
 
 
 class OrAnyone:
-    """Passes logins with credentials to `provider`, and accepts any name without. For `cs-cluster dev`."""
+    """Passes logins with credentials to `provider`, and a bare name to the worker. For `cs-cluster dev`."""
 
     __slots__ = ("_anonymous", "_provider", "implicit")
 
@@ -129,6 +124,10 @@ def authenticator(
     from connserver.auth.tokens import tokens
 
     return tokens(config, folder)
+
+
+def _proof(message: Message) -> Message:
+    return {name: value for name, value in message.items() if name not in ("msg", "id")}
 
 
 def _claimed_user(message: Message) -> Value:

@@ -92,8 +92,9 @@ class Group:
         limits: Limits = DEFAULT_LIMITS,
         keepalive_ms: int = 30_000,
         room_idle_s: float = IDLE_ROOM_S,
-        open_rooms: bool = True,
+        open_rooms: bool | None = None,
         login_by_plugin: bool = False,
+        dev_provider: str = "",
         history: Random | None = None,
         clock: ClusterClock | None = None,
     ) -> None:
@@ -134,6 +135,7 @@ class Group:
             self.worlds.players.left_reason,
             limits,
             login_by_plugin=login_by_plugin,
+            dev_provider=dev_provider,
         )
         self._logins = WaitingLogins(
             core, self.session_services.logins, self.held, limits, self.request, background

@@ -17,7 +17,7 @@ class UserIdentity(Struct, frozen=True):
     until: float | None = None
     """The Unix time at which the roles expire together with their token; None if they do not expire."""
     proof: Message | None = None
-    """The client's credentials, where a plugin has to check them."""
+    """The client's credentials, unless they are a token that the gateway has verified."""
     claims: Message = field(default_factory=dict)
     """What the token says about the user, for plugins."""
 

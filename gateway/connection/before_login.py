@@ -1,7 +1,7 @@
 """Handles messages on a connection that has no session yet.
 
-Invariant: workers get a user name only from the login provider, never unverified from the client. Tokens are
-not forwarded. Where a plugin is the login provider, its worker gets the client's credentials as `proof`.
+Invariant: workers get a user name only from the login provider. A token that it has verified is not
+forwarded. With any other login, the worker gets the client's credentials as `proof`.
 """
 
 from __future__ import annotations

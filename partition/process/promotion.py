@@ -347,6 +347,9 @@ def _group(
     background: Callable[[Background, Caller], None],
     host: Host,
 ) -> Group:
+    open_rooms = services.config.rooms.open
+    if open_rooms is None and services.config.plugins:  # they can fill rooms in groups that do not run them
+        open_rooms = False
     group = Group(
         group=services.group,
         groups=known_groups(backup.store, services.config.groups),
@@ -360,8 +363,9 @@ def _group(
         limits=services.config.limits,
         keepalive_ms=services.config.gateway.keepalive_ms,
         room_idle_s=services.config.rooms.idle_s,
-        open_rooms=services.config.rooms.open,
+        open_rooms=open_rooms,
         login_by_plugin=services.config.auth.provider == "plugin",
+        dev_provider=services.config.local.dev_provider,
         history=random.Random() if services.config.storage.history_days else None,
         clock=services.clock,
     )

@@ -106,7 +106,7 @@ class Cluster:
         seed: int,
         now: float,
         *,
-        open_rooms: bool = True,
+        open_rooms: bool | None = None,
         check_logins: bool = True,
         delay_s: float = 0.0,
     ) -> None:
@@ -202,7 +202,6 @@ class Cluster:
             resume_window_s=120,
             background=partial(self.background.start, number),
             open_rooms=self._open_rooms,
-            login_by_plugin=self.logs_in_by_plugin,
         )
         group.room_services.downtime.has_checkpoints = self._has_checkpoints
         group.set_time(self.now)

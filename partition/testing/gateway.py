@@ -60,7 +60,8 @@ class FakeGateway:
         for number, message in list(client.unanswered.items()):
             cause = str(message["msg"])
             if number == LOGIN:
-                self.send(client, RequestKind.LOGIN, number + 1, _login_request(client, message), cause)
+                login = _login_request(client, message, by_plugin=self._cluster.logs_in_by_plugin)
+                self.send(client, RequestKind.LOGIN, number + 1, login, cause)
             else:
                 self.send(client, RequestKind.CALL, number + 1, message, cause)
 
@@ -183,14 +184,15 @@ class FakeGateway:
             view._state.restart()
 
 
-def _login_request(client: Client, message: Message) -> Message:
-    roles: list[Value] = [*client.roles]
+def _login_request(client: Client, message: Message, *, by_plugin: bool) -> Message:
+    """Unless a plugin checks it, a login stands for a token that the gateway has verified."""
+    roles: list[Value] = [] if by_plugin else [*client.roles]
     return {
         "user": client.user,
         "roles": roles,
         "encoding": MESSAGE_PACK,
         "message": message,
-        "proof": client.proof,
+        "proof": client.proof if by_plugin else None,
         "claims": client.proof,
         "next": f"{client.connection}",
     }

@@ -109,7 +109,7 @@ def dev_command(
     keeps running. Plugin output and handler errors appear here, and in a corner of the web client once you
     have opened the printed `output` address.
 
-    Regardless of [auth], clients can also log in under any name without a token or password.
+    Regardless of [auth], a name alone logs in as a test user. It never opens an account with credentials.
 
     \b
     Examples:
@@ -247,7 +247,7 @@ class DevReporter(TerminalReporter):
             if self._is_public:
                 self._print_network_access(urls)
             elif urls:
-                echo("A tunnel to the page's address lets friends play, and log in under any name.")
+                echo("A tunnel to the page's address lets friends play, and log in as your test users.")
             echo("Plugins are reloaded when you save a file. ^C stops the game.")
         for show in self._deferred_output:
             show()
@@ -266,7 +266,7 @@ class DevReporter(TerminalReporter):
 
         if urls and console().is_terminal:
             segno.make((urls[1:] or urls)[0]).terminal(compact=True)  # the first may be the loopback URL
-        echo("Everyone in your network can play, too, and log in under any name.")
+        echo("Everyone in your network can play, too, and log in as your test users.")
 
     def reload(self, text: str) -> None:
         """Print the result of a reload."""

@@ -130,7 +130,7 @@ class LoginRequest(Record, kw_only=True, omit_defaults=True):
     * `address`: the client's address, for `ctx.address`.
     * `other_names`: alternative forms of the user's name, for OTHER_NAME.
     * `until`, `claims`: the expiry and the claims of the user's token.
-    * `proof`: the credentials to check, if a plugin is the login provider.
+    * `proof`: the client's credentials, unless the gateway has verified a token.
     * `build`: the build number from the client's `hello`.
     * `next`: the digest of the secret with which the client can resume the session on another connection.
     * `message`: the login message to reply to. Without it, the login is implicit.

@@ -126,7 +126,7 @@ GAMES: Final = {
 }
 """The games that `--template` offers, each with its own templates. The first is the default."""
 
-ANONYMOUS: Final = 'provider = "anonymous"              # no passwords: only for development'
+ANONYMOUS: Final = 'provider = "anonymous"              # also accepts bare names: only for development'
 GUESTS: Final = 'provider = "plugin"                 # each browser keeps a key, and is the same player again'
 LOGINS: Final = {"trade": GUESTS, "world": GUESTS, "survival": GUESTS}
 """The login setting of each template that does not use ANONYMOUS."""

@@ -8,6 +8,7 @@ from partition.features.core import Core
 from partition.features.http.answers import HttpAnswers
 from partition.features.sessions.auth.gate import Gate
 from partition.features.sessions.auth.logins import Logins, new_user_limit
+from partition.features.sessions.auth.name_logins import NameLogins
 from partition.features.sessions.auth.roles import UserRoles
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.bots import Bots
@@ -41,6 +42,7 @@ class SessionServices:
         limits: Limits,
         *,
         login_by_plugin: bool,
+        dev_provider: str,
     ) -> None:
         sessions = core.sessions
         outcomes = core.outcomes
@@ -86,7 +88,7 @@ class SessionServices:
             newcomers=core.newcomers,
             gate=self.gate,
             player_limit=self.player_limit,
-            by_plugin=login_by_plugin,
+            names=NameLogins(outcomes, self.roles, by_plugin=login_by_plugin, dev_provider=dev_provider),
             new_users=new_user_limit(limits, len(router.groups)),
         )
         self.connections = Connections(sessions, memberships, self.presence, sync.shared, router, self.gate)

@@ -45,7 +45,7 @@ class Login extends Component {
   render(_, { isBusy }) {
     return html`
       <section class="login">
-        <p>A name is enough, but the methods of guest accounts need a key. With a token or more fields, the game checks the login as it does in production.</p>
+        <p>A name is enough for a test user, but the methods of guest accounts need a key. With a token or more fields, the game checks the login as it does in production.</p>
         <${Form} members=${LOGIN} draft=${this.draft} button="Log in" isDisabled=${isBusy} submit=${this.logIn}>
           <button type="button" onClick=${this.useGuestKey}>Generate a guest key</button>
         <//>

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
-from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
+from connserver.limits import GUEST_ROLE, NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
 from connserver.plugin.results import Result
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.model import Message, Value
@@ -30,6 +30,7 @@ from connserver.runtime.rate_limits import AddressLimit
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.sessions.auth.gate import Gate, TurnedAway
 from partition.features.sessions.auth.login_handlers import bind_continuation, refuses_build
+from partition.features.sessions.auth.name_logins import NameLogins
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.erasures import Erasures
@@ -104,8 +105,8 @@ def new_user_limit(limits: Limits, groups: int) -> AddressLimit:
 
 
 class Logins:
-    """Opens sessions. If `by_plugin` is set, a plugin verifies logins with a `proof`. The gateway verifies
-    the rest.
+    """Opens sessions. The gateway has verified a login without a `proof`. A plugin's login handler verifies
+    the others, except those that `names` decides.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class Logins:
         gate: Gate,
         player_limit: PlayerLimit,
         *,
-        by_plugin: bool,
+        names: NameLogins,
         new_users: AddressLimit,
     ) -> None:
         self._sessions = sessions
@@ -134,7 +135,7 @@ class Logins:
         self._newcomers = newcomers
         self._gate = gate
         self.player_limit = player_limit
-        self._by_plugin = by_plugin
+        self._names = names
         self._new_users = new_users
         # A replay passes through code that knows nothing of it, so these two cannot be parameters.
         # `WaitingLogins._continue` sets them for one request. Here, use `_result_for` and `_waited_for`.
@@ -273,6 +274,7 @@ class Logins:
 
         if is_new and not opens_session:  # `login` can still refuse, so it counts the user itself
             self._new_users.count(login.address, now)
+        self._names.record(user, name, login)
         return grant, None
 
     def _new_user_refusal(self, address: str) -> ClientError | None:
@@ -312,9 +314,12 @@ class Logins:
         """Check a login's credentials, unless the gateway or an earlier attempt has."""
         if (waited := self._waited_for(login)) is not None:
             return waited.grant, None
-        if not self._by_plugin or login.proof is None:  # the gateway has verified it
+        roles = frozenset(login.roles or ())
+        if login.proof is None:  # the gateway has verified it
             until = inf if login.until is None else login.until
-            return LoginGrant(frozenset(login.roles or ()), until, login.claims), None
+            return LoginGrant(roles, until, login.claims), None
+        if self._names.is_unverified(login):
+            return LoginGrant(roles), self._names.refusal(user, name, login)
         fields = {**login.proof, "user": name}
         outcome = self._run_login_handler(user, fields, login.build, self._result_for(login))
         if outcome.deferred:
@@ -323,7 +328,10 @@ class Logins:
             self._outcomes.apply_images(outcome)
             raise LoginMustWait(login, replace(work, address=login.address))
         self._outcomes.apply(outcome, SYSTEM_CALLER)
-        return _grant_in(outcome.result), outcome.error
+        grant = _grant_in(outcome.result)
+        if GUEST_ROLE in roles:  # the gateway has generated the name, so nobody can return to it
+            grant = grant._replace(roles=grant.roles | {GUEST_ROLE})
+        return grant, outcome.error
 
     def _run_login_handler(
         self, user: int, fields: Message, build: int, finished: tuple[Background, Result] | None
