@@ -57,6 +57,7 @@ class Findings(Struct, kw_only=True):
 
     * `stored_loads`: the plugins in the cluster's state can be loaded. `stored_refusals` may say why not.
     * `new_loads`: so can the new ones, whatever the game data.
+    * `has_plugins`: the cluster's state has any. `has_login_handler`: one of them has `@plugin.login`.
     * `level`: the feature level that the new plugins need.
     * `lacks_migration_source`: a version whose migrations they may need cannot be imported.
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
@@ -65,6 +66,8 @@ class Findings(Struct, kw_only=True):
     """
 
     stored_loads: bool = True
+    has_plugins: bool = False
+    has_login_handler: bool = False
     stored_refusals: list[str] = []
     new_loads: bool = True
     level: int = 0
@@ -116,6 +119,9 @@ class Rehearser:
             return
         objects = cache(partial(_read_objects, snapshot))
         running = self._load_stored(stored)
+        self.findings.has_plugins |= bool(stored.plugins)
+        if running is not None and running.login is not None:
+            self.findings.has_login_handler = True
         try:
             if running is not None and self._is_upgrade:
                 self._add_result(check_stored(objects(), stored, running))

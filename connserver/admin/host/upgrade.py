@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.following import call_across_restart
+from connserver.admin.host.changed_defaults import check_changed_defaults
 from connserver.admin.host.database import postgres_programs
 from connserver.admin.host.detached import start_detached
 from connserver.admin.host.down import stop_supervisor
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     import psutil
 
     from connserver.config import ClusterConfig
+    from partition.interface.rehearsal import Findings
 
 PROGRAM_VARIABLES: Final = frozenset({"PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV", "CONNSERVER_CALLED_AS"})
 """Environment variables that belong to one installation of ConnServer."""
@@ -88,6 +90,8 @@ class UpgradePlan:
     """Whether they run another version or installation than this command, or libraries that have changed."""
     restart: Callable[[], None] | None
     """Restarts this host with this version. None if no restart is planned."""
+    notes: Sequence[str] = ()
+    """The changed defaults that affect this host."""
 
     def preview(self) -> UpgradeResult:
         """Return the result of a dry run."""
@@ -132,6 +136,7 @@ def plan_upgrade(
     is_current = runs_this_installation and not has_outdated_libraries(status, nodes)
     is_outdated = bool(nodes) and not is_current
     restart = None
+    notes = []
     if is_outdated and not finish:
         for node in nodes:
             if config.digest != running[node].digest:  # the other nodes would refuse this one
@@ -139,8 +144,11 @@ def plan_upgrade(
         _require_access(supervisor)
         if versions != [release()]:
             show("checking the running plugins against the game data")
-            _check_plugins(admin, config, supervisor, allow_harm=allow_harm)
+            findings = _check_plugins(admin, config, supervisor, allow_harm=allow_harm)
             show("")
+            notes = check_changed_defaults(
+                first, config, has_plugins=findings.has_plugins, has_login_handler=findings.has_login_handler
+            )
         restart = choose_restart(config, supervisor, warn)
     return UpgradePlan(
         config=config,
@@ -150,6 +158,7 @@ def plan_upgrade(
         versions=versions,
         is_outdated=is_outdated,
         restart=restart,
+        notes=notes,
     )
 
 
@@ -164,7 +173,7 @@ def _require_access(supervisor: psutil.Process) -> None:
 
 def _check_plugins(
     admin: Admin, config: ClusterConfig, supervisor: psutil.Process, *, allow_harm: bool
-) -> None:
+) -> Findings:
     from connserver.admin.host.upgrade_check import check_running_plugins  # it imports the workers' modules
 
     is_own_account = system.user_id() == system.user_of(supervisor)
@@ -172,7 +181,7 @@ def _check_plugins(
     # The other account must not learn root's variables.
     variables = shell if is_own_account else {name: shell[name] for name in PROGRAM_VARIABLES & shell.keys()}
     directory = Path(supervisor.cwd())
-    check_running_plugins(
+    return check_running_plugins(
         admin,
         config,
         account_name="" if is_own_account else supervisor.username(),

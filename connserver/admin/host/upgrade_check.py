@@ -16,6 +16,7 @@ from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
+    from partition.interface.rehearsal import Findings
 
 
 def check_running_plugins(
@@ -26,7 +27,7 @@ def check_running_plugins(
     environment: Mapping[str, str],
     directory: Path,
     allow_harm: bool,
-) -> None:
+) -> Findings:
     """Raise ClusterError if this release would refuse the running plugins, or read their data otherwise.
 
     The plugins are loaded as the next supervisor would load them: with its account, variables and directory.
@@ -51,3 +52,4 @@ def check_running_plugins(
         raise ClusterError(
             "\n".join([f"{heading}, so nothing was changed:", *risks.describe_losses(), remedy])
         )
+    return findings
