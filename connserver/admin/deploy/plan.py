@@ -345,7 +345,7 @@ def _describe_settings(config: ClusterConfig) -> Iterator[str]:
         copy = f", and copy them to {backup.copy_to}" if backup.copy_to else ", on the server only"
         yield f"Take a backup every {counted(backup.every_hours, 'hour')}, keep {backup.keep}{copy}."
     else:
-        yield "Take NO backups. To get them, set every_hours = 24 under [backup]."
+        yield "Take NO backups. To get them, remove every_hours = 0 under [backup]."
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -17,6 +17,7 @@ from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.convergence import is_served, plugin_changes, read_plugins
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.host import service
+from connserver.admin.host.changed_defaults import check_changed_defaults
 from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.database import existing_database, is_archive_elsewhere, is_running
 from connserver.admin.host.libraries import declaring_folders
@@ -102,6 +103,8 @@ def _with_settings(facts: Facts, game: GameDirectory, config: ClusterConfig, uni
     in_place = on_this_host(from_text(to_text(config).replace(str(game.staged), str(game.path))), running)
     changes = differences(running, in_place)
     refuse_full_stop(changes)
+    for note in check_changed_defaults(running, in_place, has_plugins=bool(config.plugins)):
+        print(f"Note: {note}")
     return replace(
         facts,
         changes_settings=bool(changes),

@@ -144,5 +144,5 @@ class _ProductionCheck:
             row["operation"] == "backup" and not row["error"] and row["time"] > since for row in entries
         ):
             self._add_advice(
-                f"this machine has recorded no backup in {BACKUP_DAYS} days; set every_hours under [backup]"
+                f"this machine has recorded no backup in {BACKUP_DAYS} days; remove every_hours = 0"
             )
