@@ -50,6 +50,7 @@ def test_payments_and_password_hashes_are_recognized(release: Release, tmp_path:
     )
     settings = '[storage]\nhistory_days = 1\n[auth]\nprovider = "plugin"\n'
     with new_cluster(nodes=1, groups=1, plugins=[tmp_path], more=settings, database=False) as cluster:
+        cluster.use_default_backups()
 
         def pay() -> bool:
             connection = HTTPConnection(*cluster.gateways[0])

@@ -157,6 +157,7 @@ class Game:
 @contextmanager
 def game_of(case: Case, folder: Path) -> Iterator[Game]:
     with new_cluster(nodes=1, groups=2, plugins=[folder], database=False) as cluster:
+        cluster.use_default_backups()
         yield Game(case, cluster, folder)
 
 

@@ -34,6 +34,8 @@ def checked(folder: Path, text: str, *, node: str = "") -> ClusterConfig:
     environ = {**IMAGE.environment, "CS_NODE": node, **{name: str(path) for name, path in files.items()}}
     config = load_cluster(folder / "cluster.toml", environ=environ)
     assert not config.rooms.open, "strangers could speak in the rooms of plugins"
+    assert not config.auth.allow_anonymous, "strangers could log in by name"
+    assert config.backup.every_hours and config.backup.directory is None, "backups go to the state's volume"
     return config
 
 

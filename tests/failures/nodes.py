@@ -35,7 +35,7 @@ from tests.failures.database import Database
 from tests.failures.tampering import NODE, Tampering
 from tests.support import alert_coverage
 from tests.support.admin import WireAdmin
-from tests.support.cluster import Mark, _die_with_the_tests, wait_for
+from tests.support.cluster import Mark, _die_with_the_tests, usual_settings, wait_for
 from tests.support.network import Network, possible
 from tests.support.ports import free_ports
 from tests.support.shared import empty_database
@@ -444,7 +444,7 @@ def _configuration(network: Network, dsn: str, groups: int, plugin: Path, more: 
         f'gateways = ["{network.address(name)}:{GATEWAY_PORT}"]\n'
         for name in network.nodes
     ]
-    return head + "\n".join(rows)
+    return head + usual_settings(more) + "\n".join(rows)
 
 
 def until(what: str, look: Any, timeout_s: float, interval_s: float = 0.02) -> bool:

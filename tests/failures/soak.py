@@ -73,7 +73,7 @@ def _arguments() -> argparse.Namespace:
 @contextmanager
 def soak_world() -> Iterator[tuple[World, Path]]:
     """Yield a cluster that is not started yet, and its own copy of the game."""
-    with new_world(groups=2, plugin=Path("game"), more="[rooms]\nidle_s = 10") as world:
+    with new_world(groups=2, plugin=Path("game"), more="[rooms]\nopen = true\nidle_s = 10") as world:
         game = shutil.copytree(HERE / "soak_game", world.folder / "game")
         settings = world.file.read_text().replace("allow_anonymous = true", 'provider = "plugin"')
         settings = settings.replace("[limits]", "[limits]\nnew_users_per_hour = 100000")

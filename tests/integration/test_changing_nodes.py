@@ -50,6 +50,12 @@ dsn = "{dsn}"
 [replication]
 suspicion_ms = 1500  # so that on a busy machine only what the test does moves a primary
 
+[rooms]
+open = true
+
+[backup]
+every_hours = 0
+
 [[plugins]]
 path = "{plugin}"
 

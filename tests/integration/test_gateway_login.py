@@ -54,7 +54,7 @@ def test_tokens_are_verified_and_not_sent_to_workers(tmp_path: Path) -> None:
 
 def test_tokens_are_verified_while_the_identity_provider_rotates_keys_and_hangs(tmp_path: Path) -> None:
     with IdentityProvider() as provider, contextlib.ExitStack() as stack:
-        more = f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\n'
+        more = f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\njwt_audience = "*"\n'
         _, gateway = stack.enter_context(running(tmp_path, groups=1, more=more))
         long = json.dumps({"msg": "login", "token": provider.token(sub="u" * 255)})
         claims = "c" * ((16_384 - len(long)) * 3 // 4 - 16)

@@ -15,6 +15,7 @@ from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.folder_site import FolderSite
 from tests.support.browser import CHROMIUM, PAGE_S, Browser
 from tests.support.cluster import Cluster, new_cluster
+from tests.support.templates import log_in_by_name
 
 pytestmark = [
     pytest.mark.integration,
@@ -48,6 +49,7 @@ def game_site(folder: Path, ports: list[int]) -> FolderSite:
 def game(tmp_path: Path) -> Path:
     folder = tmp_path / "game"
     scaffold(Game(name="game", gateway_port=9000), folder)
+    log_in_by_name(folder)
     rules = folder / "plugin" / "main.py"
     rules.write_text(rules.read_text().replace("wait_s=5", "wait_s=1"))
     return folder

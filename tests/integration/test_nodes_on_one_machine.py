@@ -19,7 +19,9 @@ def test_an_added_node_follows_later_changes_and_can_be_removed() -> None:
         for words in (add, add):
             done = cluster.cli(*words)
             assert done.returncode == 0, done.stderr
-        cluster.file.write_text(cluster.file.read_text() + "\n[rooms]\nidle_s = 9_999_999\n")
+        cluster.file.write_text(
+            cluster.file.read_text().replace("[rooms]\n", "[rooms]\nidle_s = 9_999_999\n")
+        )
         assert cluster.ask("apply", "--yes")["restarted"] == ["n1", "n2"]
         done = cluster.cli("node", "remove", "n2", "--yes")
         assert done.returncode == 0, done.stderr

@@ -42,14 +42,15 @@ def test_a_page_waits_for_maintenance_and_offers_a_reload_when_outdated(tmp_path
         tab.sees("Back at <b>noon</b>.\nThis page will reconnect by itself.")
         set_live(cluster)
         tab.until(IS_PLAYING)
-        player = tab.run("sessionStorage.player")
+        tab.sees("you are ")
+        greeting = tab.run("document.getElementById('state').textContent")
 
         script.write_text(script.read_text().replace("BUILD = 1;", "BUILD = 20;"))
         set_live(cluster, min_build=20)
         tab.sees("A new version is available")
         tab.press("Reload")
         tab.until(IS_PLAYING)
-        tab.sees(f"you are {player}")
+        tab.sees(greeting)
         with SyncClient(f"127.0.0.1:{cluster.ports[0]}", user="site", build=20) as site:
             assert site.game_state("live") == {"news": "welcome"}
         assert tab.problems == []

@@ -157,8 +157,7 @@ def test_status_shows_a_failure_and_then_the_age_of_the_backup():
         cluster.up()
         blocked = cluster.folder / "state/test/backups.d"
         blocked.write_text("not a directory")
-        with cluster.file.open("a") as file:
-            file.write("[backup]\nevery_hours = 6\n")
+        cluster.file.write_text(cluster.file.read_text().replace("every_hours = 0", "every_hours = 6"))
         cluster.ask("apply", "--yes")
         (alert,) = wait_for("the alert", lambda: cluster.status()["alerts"])
         assert (alert["name"], alert["about"]) == ("backup-failed", "node:n1") and str(blocked) in alert[

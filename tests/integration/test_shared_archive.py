@@ -16,7 +16,7 @@ import pytest
 from connserver.storage.connection import Bounds, connect
 from connserver.storage.embedded import DATA_FOLDER, embedded_dsn
 from tests.failures.database import Database
-from tests.support.cluster import PATIENT, new_cluster, wait_for
+from tests.support.cluster import PATIENT, new_cluster, usual_settings, wait_for
 from tests.support.counting import alerts, groups, play, succeed
 from tests.support.ports import free_ports
 
@@ -32,7 +32,8 @@ def machines(request):
         all_ = [stack.enter_context(new_cluster(nodes=1, database=False)) for _ in range(3)]
         text = f'[cluster]\nname = "test"\npartition_groups = 1\n[storage]\nhistory_days = 1\n{PATIENT}{OPEN}'
         text += f'[[plugins]]\npath = "{Path(__file__).with_name("counter")}"\n'
-        text += getattr(request, "param", "")
+        more = getattr(request, "param", "")
+        text += more + usual_settings(more)
         port = free_ports(1)[0]
         for number, machine in enumerate(all_, 1):
             text += f'[[nodes]]\nname = "n{number}"\nhost = "127.{port % 250}.9.{number}"\n'

@@ -50,7 +50,7 @@ class Stage:
 
     def __init__(self, plugin: Path | Plugin) -> None:
         self.mail = FakeMailer()
-        self.world = TestWorld([plugin], secrets={"PAY_SECRET": SECRET}, fakes=[self.mail])
+        self.world = TestWorld([plugin], secrets={"PAY_SECRET": SECRET}, fakes=[self.mail], open_rooms=True)
         self.cluster = self.world._cluster
         self.plausible = defaultdict[str, list[Any]](
             list, {name: [*values] for name, values in PLAUSIBLE.items()}

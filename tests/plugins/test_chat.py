@@ -17,7 +17,7 @@ PLUGINS = Path(__file__).parents[2] / "plugins"
 
 @pytest.fixture(params=[["chat"], ["world", "chat"]], ids=["alone", "beside a game"])
 def world(request: pytest.FixtureRequest) -> Iterator[TestWorld]:
-    world = TestWorld([PLUGINS / name for name in request.param])
+    world = TestWorld([PLUGINS / name for name in request.param], open_rooms=True)
     yield world
     world.check()
 

@@ -22,4 +22,4 @@ def assembled_world(plugins: list[Plugin], *positional: Any, **named: Any) -> Te
     """Return a `TestWorld` for plugins that no test modifies. A reload assembles them again, as usual."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(deployment, "assemble", lambda plugins, newer, **_: _table_of(*plugins))
-        return TestWorld(plugins, *positional, **named)
+        return TestWorld(plugins, *positional, **{"open_rooms": True, **named})

@@ -301,6 +301,10 @@ class Cluster:
             with contextlib.suppress(ProcessLookupError):  # it has ended with one of the others
                 os.kill(pid, signal.SIGKILL)
 
+    def use_default_backups(self) -> None:
+        """Remove `[backup]` from cluster.toml, which the first releases refuse."""
+        self.file.write_text(self.file.read_text().replace(NO_BACKUPS, ""))
+
     def serves(self) -> bool:
         """Whether a client's call succeeds now, at the first gateway that accepts connections."""
         for host, port in self.gateways:
@@ -309,6 +313,15 @@ class Cluster:
                 reply, _ = client.reply(ANSWER_S)
                 return not reply.failed
         return False
+
+
+NO_BACKUPS = "[backup]\nevery_hours = 0\n"
+OPEN_ROOMS = "[rooms]\nopen = true\n"
+
+
+def usual_settings(more: str) -> str:
+    """The sections that `more` lacks: tests talk in undeclared rooms, and few of them need the backup job."""
+    return "".join(text for text in (NO_BACKUPS, OPEN_ROOMS) if text.partition("\n")[0] not in more)
 
 
 def configuration(
@@ -321,7 +334,7 @@ def configuration(
     ]
     attached = [f'[[plugins]]\npath = "{path}"\n' for path in plugins]
     head = f'[cluster]\nname = "test"\npartition_groups = {groups}\n'
-    return "\n".join([head, *nodes, *attached, more])
+    return "\n".join([head, usual_settings(more), *nodes, *attached, more])
 
 
 def _die_with_the_tests() -> None:
@@ -366,6 +379,7 @@ def shipped_plugins() -> list[Path]:
     """The sample plugins of this repository that need no compiler, without the game of the demo page."""
     found = sorted(path.parent for path in (ROOT / "plugins").glob("*/plugin.toml"))
     found.remove(ROOT / "plugins/demo")
+    found.remove(ROOT / "plugins/accounts")  # tests log in by name
     return [path for path in found if 'language = "c++"' not in (path / "plugin.toml").read_text()]
 
 

@@ -111,7 +111,7 @@ class Farms:
 
     def settled(self, added: str = "") -> TestWorld:
         """Return a game with three sleeping farms, each of which has a well, a crop and a fence."""
-        world = TestWorld([self.version(added=added)], groups=2)
+        world = TestWorld([self.version(added=added)], groups=2, open_rooms=True)
         for view in go_home_together(world, "ann", "bob", "cy"):
             assert view.call("land.sow", x=5)["status"] == 0
             view.leave()

@@ -210,6 +210,7 @@ class PrimaryHarness:
             dispatcher=dispatcher,
             secret=lambda: "secret",
             resume_window_s=120.0,
+            open_rooms=True,
             login_by_plugin=True,
             background=lambda work, caller: None,
             host=replace(

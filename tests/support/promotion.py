@@ -59,7 +59,7 @@ class Promoted:
             rooms=SimpleNamespace(idle_s=600, open=True),
             storage=StorageConfig(),
             cluster=SimpleNamespace(name="test"),
-            local=SimpleNamespace(open_login=False, debug=False, external_calls=True),
+            local=SimpleNamespace(open_login=False, dev_provider="", debug=False, external_calls=True),
             replication=self._replication,
         )
         incidents = SimpleNamespace(

@@ -67,6 +67,8 @@ class Game:
         self.code.with_name("plugin.toml").write_text(manifest)
 
     def configure(self, text: str) -> None:
+        if BACKUPS in text:
+            self.cluster.use_default_backups()
         self.cluster.file.write_text(self.cluster.file.read_text() + text)
 
     def run(self, *words: str, status: int = 0) -> str:

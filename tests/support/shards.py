@@ -62,6 +62,7 @@ class Shards:
             secret=lambda: f"secret{next(self.secrets)}",
             resume_window_s=120.0,
             session_max_age_s=MAX_AGE_S,
+            open_rooms=True,
             background=lambda work, caller: None,
         )
         group.set_time(self.now)

@@ -96,7 +96,7 @@ def test_the_examples_of_a_name_work(
     for example in map(dedent, examples):
         if module == "connserver.testing":
             monkeypatch.chdir(ROOT)
-            world = TestWorld(["plugins/world", "plugins/chat"])
+            world = TestWorld(["plugins/world", "plugins/chat"], open_rooms=True)
             exec(example, {"TestWorld": TestWorld, "world": world, "ann": world.login("ann")})
             world.check()
         elif "await " in example or "async " in example or module == "connserver.client":
@@ -136,7 +136,7 @@ def use(plugin: Plugin, until_s: float) -> None:
     }:
         TestWorld([plugin]).login("ann", password="secret")
         return
-    world = TestWorld([plugin], check_logins=False, secrets={"NEWS_SECRET": "sesame"})
+    world = TestWorld([plugin], check_logins=False, secrets={"NEWS_SECRET": "sesame"}, open_rooms=True)
     ann = world.login("ann", roles={role for method in plugin.methods for role in method.roles})
     bob = world.login("bob", apart_from=ann)
     ann.join("lobby")

@@ -21,6 +21,7 @@ from tests.support.cluster import wait_for
 from tests.support.local_ports import check_local_ports
 from tests.support.ports import free_ports
 from tests.support.shared import public_directory
+from tests.support.templates import log_in_by_name
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(1200)]
 
@@ -99,6 +100,7 @@ def test_a_game_is_developed_on_windows_and_moves_to_linux(windows, tmp_path):
     windows.cs("test", "-k", "no_such_test", cwd=game, status=pytest.ExitCode.NO_TESTS_COLLECTED)
     edit(game, "SECONDS = 60", "SECONDS = 6000")
     edit(game, "REACH = 4.5", "REACH = 10")
+    log_in_by_name(game)
     (game / "web" / "sub" / ".hidden").mkdir(parents=True)
     (game / "web" / "sub" / ".hidden" / "a.txt").write_text("hidden")
 

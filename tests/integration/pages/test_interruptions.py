@@ -30,7 +30,7 @@ from tests.integration.pages.games import (
 from tests.integration.pages.screen import Screen
 from tests.support.browser import CHROMIUM
 from tests.support.cluster import PATIENT, Cluster, new_cluster
-from tests.support.templates import edit_plugin
+from tests.support.templates import edit_plugin, log_in_by_name
 
 pytestmark = [
     pytest.mark.integration,
@@ -253,6 +253,7 @@ def screens(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Screen]]:
 @contextmanager
 def serve(kind: type[Game], folder: Path) -> Iterator[Server]:
     scaffold.scaffold(scaffold.Game(name="game", gateway_port=9000), folder, kind.template)
+    log_in_by_name(folder)
     for old, new in kind.edits.items():
         edit_plugin(folder, old, new)
     main = folder / "plugin/main.py"

@@ -91,6 +91,7 @@ class Cluster:
             dispatcher=dispatcher,
             secret=lambda: f"secret{self.random.getrandbits(32)}",
             resume_window_s=120,
+            open_rooms=True,
             host=replace(NO_HOST, stopwatch=self._slice_clock().__next__, unserved_s=self._unserved_s),
             background=_fail,
         )

@@ -14,6 +14,8 @@ from connserver.config.schema import (
     LocalConfig,
     NodeConfig,
     PluginConfig,
+    ReplicationConfig,
+    RoomsConfig,
     StorageConfig,
 )
 from connserver.protocol.ids import even_groups, named_id
@@ -77,6 +79,8 @@ class Settings:
             nodes=tuple(NodeConfig(name=each) for each in NODES),
             storage=StorageConfig(archive_interval_ms=60, history_days=self.history_days),
             auth=AuthConfig(resume_window_s=self.window_s),
+            replication=ReplicationConfig(durability="process"),
+            rooms=RoomsConfig(open=True),
             plugins=tuple(PluginConfig(path=path) for path in self.plugins),
             local=LocalConfig(node=node),
         )

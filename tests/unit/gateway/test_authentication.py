@@ -42,10 +42,10 @@ def refusal(who: Authenticator, **fields: Any) -> ClientError:
 def test_anonymous_login_accepts_a_name_or_creates_a_guest() -> None:
     who = provider(AuthConfig())
     assert who.implicit
-    assert who.identify({"msg": "login", "user": "ann"}, NOW) == UserIdentity("ann")
-    assert who.identify({"msg": "login", "user": 4711}, NOW) == UserIdentity("4711")
-    assert who.identify({"msg": "login"}, NOW) == UserIdentity(GUEST + "0badcafe", ("guest",))
-    assert who.identify({"msg": "login", "user": ""}, NOW) == UserIdentity(GUEST + "0badcafe", ("guest",))
+    assert who.identify({"msg": "login", "user": "ann"}, NOW) == UserIdentity("ann", proof={"user": "ann"})
+    assert who.identify({"msg": "login", "user": 4711}, NOW).user == "4711"
+    assert who.identify({"msg": "login"}, NOW) == UserIdentity(GUEST + "0badcafe", ("guest",), proof={})
+    assert who.identify({"msg": "login", "user": ""}, NOW).user == GUEST + "0badcafe"
 
 
 @pytest.mark.parametrize("config", [AuthConfig(), AuthConfig(provider="plugin")])
@@ -76,7 +76,9 @@ def test_a_valid_token_gives_user_and_roles(secret_file: Path) -> None:
     who = provider(AuthConfig(provider="hmac", secret_file=secret_file))
     assert not who.implicit
     good = token({"sub": "ann", "exp": NOW + 60, "roles": ["gm", "gm", "tester"]})
-    assert who.identify({"msg": "login", "token": good}, NOW) == UserIdentity("ann", ("gm", "tester"))
+    assert who.identify({"msg": "login", "token": good}, NOW) == UserIdentity(
+        "ann", ("gm", "tester"), NOW + 90
+    )
     assert who.identify({"msg": "login", "token": good, "user": "ann"}, NOW).user == "ann"
     assert refusal(who, token=good, user="bob").error == "unauthorized"
     numbered = token({"sub": 4711, "exp": NOW + 60})
@@ -86,7 +88,7 @@ def test_a_valid_token_gives_user_and_roles(secret_file: Path) -> None:
 
 @pytest.mark.parametrize(("expires", "until"), [(NOW + 60, NOW + 90), (10**400, 2.0**53 + 29)])
 def test_roles_can_end_with_their_token(secret_file: Path, expires: float, until: float) -> None:
-    who = provider(AuthConfig(provider="hmac", secret_file=secret_file, jwt_roles_expire=True))
+    who = provider(AuthConfig(provider="hmac", secret_file=secret_file))
     good = token({"sub": "ann", "exp": expires, "roles": ["gm"]})
     assert who.identify({"msg": "login", "token": good}, NOW) == UserIdentity("ann", ("gm",), until=until)
 
@@ -206,7 +208,7 @@ def test_a_plugin_as_provider_gets_the_credentials_of_the_client() -> None:
 def test_a_developer_logs_in_with_credentials_or_without(name: Any, secret_file: Path) -> None:
     config = AuthConfig(provider=name, secret_file=secret_file)
     who = authenticator(config, lambda: "0badcafe", is_open=True)
-    assert who.identify({"msg": "login", "id": 1, "user": "ann"}, NOW) == UserIdentity("ann")
+    assert who.identify({"msg": "login", "id": 1, "user": "ann"}, NOW).proof == {"user": "ann"}
     assert who.identify({"msg": "login"}, NOW).user == GUEST + "0badcafe"
     if name == "plugin":
         assert who.identify({"msg": "login", "user": "ann", "password": "x"}, NOW).proof == {

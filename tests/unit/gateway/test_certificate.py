@@ -94,7 +94,8 @@ def test_check_and_up_load_all_files_of_the_host(tmp_path: Path) -> None:
     (tmp_path / "dsn").touch(0o600)
     (tmp_path / "dsn").write_text("postgresql://ann:pass/hunter2@db/world")
     text = "gateway.tls_certificate_file = 'chain.pem'\ngateway.tls_key_file = 'key.pem'\n"
-    text += "auth = {provider = 'jwt', jwt_algorithms = ['ES256'], secret_file = 'public.pem'}\n"
+    text += "auth = {provider = 'jwt', jwt_algorithms = ['ES256'], secret_file = 'public.pem', "
+    text += "jwt_audience = 'game'}\n"
     (tmp_path / "cluster.toml").write_text(text + "storage.dsn_file = 'dsn'\n")
     done = CliRunner().invoke(group, ["--state-dir", str(tmp_path), "check", str(tmp_path / "cluster.toml")])
     named = [Path(line.split(": ")[0]).name for line in done.output.splitlines()]

@@ -49,7 +49,7 @@ def test_check_says_what_is_wrong_with_the_keys(tmp_path: Path) -> None:
         return done.exit_code, done.output
 
     with IdentityProvider() as provider:
-        file.write_text(f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\n')
+        file.write_text(f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\njwt_audience = "game"\n')
         assert "no errors" in check()[1]
         provider.answer = (200, {}, b"<html>")
         assert "cannot be used: it is not a JWKS but no JSON" in check()[1]

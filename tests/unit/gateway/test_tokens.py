@@ -207,3 +207,9 @@ def test_a_secret_that_others_can_read_is_reported_until_it_is_fixed(tmp_path: P
     public = tmp_path / "keys.json"
     public.write_text(key_set(one=RSA))
     assert site(public, jwt_algorithms=("RS256",)).problem == ""
+
+
+def test_a_star_accepts_any_audience(file: Path) -> None:
+    who = site(file, jwt_audience="*")
+    for claims in ({}, {"aud": "other"}):
+        assert who.identify({"msg": "login", "token": signed(claims)}, NOW).user == "ann"

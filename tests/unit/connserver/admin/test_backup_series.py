@@ -39,4 +39,7 @@ def test_other_files_do_not_belong_to_the_series():
 
 def test_a_restored_copy_has_neither_the_domain_nor_the_remote_of_the_original():
     text, notes = for_one_machine('[https]\ndomain = "a.test"\n[backup]\nevery_hours = 1\ncopy_to = "s3:a"\n')
-    assert (tomllib.loads(text), notes) == ({}, ["no domain instead of a.test", "no scheduled backups"])
+    assert (tomllib.loads(text), notes) == (
+        {},
+        ["no domain instead of a.test", "backups only in this machine's state directory"],
+    )

@@ -35,7 +35,7 @@ class Connection:
         plugin = Plugin("game", "1.0")
         Leaderboard(plugin, "best")
         Moderation(plugin, "chat")
-        world = TestWorld([plugin], groups=3)
+        world = TestWorld([plugin], groups=3, open_rooms=True)
         world.login("ann").join("lobby")
         self.cluster, self.clock = operator(world), VirtualClock()
         self.failing = ("worker.", "object.")

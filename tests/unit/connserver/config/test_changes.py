@@ -50,7 +50,7 @@ def test_each_difference_is_named_with_both_values() -> None:
 @pytest.mark.parametrize(
     ("new", "text", "change"),
     [
-        (changed("auth", jwt_roles_expire=True), "auth.jwt_roles_expire: false → true", ROLLING),
+        (changed("auth", jwt_roles_expire=False), "auth.jwt_roles_expire: true → false", ROLLING),
         (changed("log", level="debug"), 'log.level: "info" → "debug"', ROLLING),
         (changed("metrics", listen="127.0.0.1:1"), 'metrics.listen: "" → "127.0.0.1:1"', ROLLING),
         (changed("gateway", tls_key_file=Path("k")), 'gateway.tls_key_file: not set → "k"', ROLLING),

@@ -39,7 +39,7 @@ def load(folder: Path, text: str, developer: Developer | None = None) -> Cluster
         (f'{PUBLIC}[[nodes]]\nname = "n1"\ngateways = ["0.0.0.0:443"]', "another port of its own"),
         (f'{PUBLIC}[[nodes]]\nname = "n1"', "nothing could serve"),
         (f'{PUBLIC}https.acme_url = "http://127.0.0.1/dir"', "https address"),
-        ('backup = {copy_to = "offsite:game", every_hours = 0}', "set every_hours"),
+        ('backup = {copy_to = "offsite:game", every_hours = 0}', "no backups to copy"),
         (f'{PUBLIC}backup.copy_to = "my-bucket/game"', "a remote of rclone"),
         (f'{PUBLIC}backup.copy_to = ":s3,secret_access_key=x:game"', "this value is not a remote"),
         (f'{PUBLIC}backup.copy_to = "sftp://ann:secret@a.example/"', "this value is not a remote"),

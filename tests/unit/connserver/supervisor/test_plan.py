@@ -90,7 +90,8 @@ def test_a_group_that_moves_needs_workers_on_both_sides() -> None:
 def test_a_metrics_address_adds_the_metrics_process() -> None:
     config = cluster(3, node="n2")
     assert names(config, "metrics") == []
-    (found,) = plan(replace(config, metrics=MetricsConfig(listen="127.0.0.1:9390")), {})[-1:]
+    planned = plan(replace(config, metrics=MetricsConfig(listen="127.0.0.1:9390")), {})
+    (found,) = (each for each in planned if each.name == "metrics")
     assert (found.name, found.node, found.listen) == ("metrics", "n2", "127.0.0.1:9390")
 
 

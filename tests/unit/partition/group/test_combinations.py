@@ -74,7 +74,7 @@ def numbers(client: Client) -> list[int]:
 
 
 def test_calls_of_one_callback_stay_in_order_when_the_turn_is_full() -> None:
-    world = TestWorld([plugin], groups=1)
+    world = TestWorld([plugin], groups=1, open_rooms=True)
     ann = world.login("ann")
     ann.call("room.join", room="hall")
     count = MAX_HOPS_PER_TURN + 200
@@ -84,7 +84,7 @@ def test_calls_of_one_callback_stay_in_order_when_the_turn_is_full() -> None:
 
 
 def test_a_callback_that_sends_more_than_an_entry_can_hold_fails() -> None:
-    world = TestWorld([plugin], groups=1)
+    world = TestWorld([plugin], groups=1, open_rooms=True)
     ann = world.login("ann")
     ann.call("room.join", room="hall")
     assert ann.call("meet.flood", count=3, size=CALLBACK_SENDS_BYTES // 2)["error"] == "plugin_error"
@@ -106,7 +106,7 @@ def test_a_later_object_with_the_same_name_gets_no_transient_fields() -> None:
 
 
 def test_a_user_moved_into_a_room_gets_its_volatile_values() -> None:
-    world = TestWorld([plugin], groups=2)
+    world = TestWorld([plugin], groups=2, open_rooms=True)
     ann, bob = world.login("ann"), world.login("bob")
     ann.call("room.join", room="hall")
     ann.call("room.update", room="hall", key="pos", value=[1, 2])

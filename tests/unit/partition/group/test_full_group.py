@@ -112,7 +112,7 @@ def fill(world, left):
 
 @pytest.fixture
 def world():
-    return TestWorld([plugin], groups=1)
+    return TestWorld([plugin], groups=1, open_rooms=True)
 
 
 @pytest.mark.parametrize("size", [0, 50_000])

@@ -29,7 +29,7 @@ class Scene:
 
     def __init__(self, groups: int, target: str) -> None:
         vars(game.script).update(vars(game.Script()))
-        self.world, self.target = TestWorld([game.plugin], groups), target
+        self.world, self.target = TestWorld([game.plugin], groups, open_rooms=True), target
         self.admin = operator(self.world)
         self.cluster = self.world._cluster
         self.answers: list[str] = []

@@ -23,7 +23,7 @@ def folder(tmp_path: Path, code: str, entry: str = "old.py") -> Path:
 def world_of(tmp_path: Path, body: str, name: str = "act") -> TestWorld:
     lines = "\n".join(f"    {line}" for line in body.splitlines())
     code = f'message = "{name}"\nseen = []\n\n\ndef process(server, socket, message):\n{lines}\n'
-    return TestWorld([folder(tmp_path, code)])
+    return TestWorld([folder(tmp_path, code)], open_rooms=True)
 
 
 def answer(reply: dict[str, Any]) -> dict[str, Any]:
@@ -214,7 +214,7 @@ def test_the_example_of_the_documentation_runs(tmp_path: Path) -> None:
     code, toml = (block.partition("\n")[2] for block in blocks)
     (tmp_path / "say.py").write_text(code)
     (tmp_path / "plugin.toml").write_text(toml)
-    world = TestWorld([tmp_path])
+    world = TestWorld([tmp_path], open_rooms=True)
     ann = world.login("ann")
     ann.call("room.join", room="hall")
     assert ann.call("say", room="hall", text="hi")["text"] == "said"

@@ -114,7 +114,7 @@ def test_only_plugins_let_users_into_closed_rooms_and_speak_there() -> None:
     def say(ctx: Context, me: Object, text: str) -> None:
         ctx.room("lobby").send(text=text)
 
-    world = TestWorld([plugin], open_rooms=False)
+    world = TestWorld([plugin])
     ann = world.login("ann")
     refused = ann.call("room.join", room="lobby", history=9)
     assert refused["error"] == "forbidden" and "[rooms] in cluster.toml" in refused["reason"]
@@ -129,3 +129,11 @@ def test_only_plugins_let_users_into_closed_rooms_and_speak_there() -> None:
     assert ann.call("room.leave", room="lobby")["status"] == 0
     ann.join("drill-1")
     assert ann.call("room.send", room="drill-1")["status"] == 0, "operators can try out every game"
+
+
+def test_the_first_plugin_closes_undeclared_rooms() -> None:
+    world = TestWorld([])
+    ann = world.login("ann")
+    ann.join("lobby")
+    world.use([Plugin("game", version="1")])
+    assert ann.call("room.join", room="team:red")["error"] == "forbidden"

@@ -20,7 +20,7 @@ class World(RoomObject):
 
 @pytest.fixture
 def world() -> TestWorld:
-    return TestWorld([plugin])
+    return TestWorld([plugin], open_rooms=True)
 
 
 def fill(world: TestWorld, room: str, size: int) -> None:

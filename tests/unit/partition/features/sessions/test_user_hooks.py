@@ -131,7 +131,7 @@ def game() -> Plugin:
     ],
 )
 def test_a_guard_vetoes_only_the_user_that_it_objects_to(msg, fields):
-    world = TestWorld([game()])
+    world = TestWorld([game()], open_rooms=True)
     ann = world.login("ann")
     bob = world.login("bob", apart_from=ann)
     world.put(bob, quiet=True)

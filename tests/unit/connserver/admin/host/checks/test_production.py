@@ -10,9 +10,10 @@ from connserver.admin.host.checks.production_settings import setting_advice, set
 from connserver.cli.check import check_command
 from connserver.config import load_cluster
 from connserver.devtools.scaffold import Game, scaffold
-from tests.support.cluster import new_cluster, shipped_plugins
+from tests.support.cluster import OPEN_ROOMS, new_cluster, shipped_plugins
 
 READY = {
+    "backup.copy_to": '"offsite:"',
     "auth.provider": '"plugin"',
     "gateway.trusted_proxies": '["127.0.0.1"]',
     "rooms.open": "false",
@@ -64,7 +65,11 @@ plugin.providers.append(Bank())
         ({"gateway.policy_domains": '["*"]'}, "", "policy_domains"),
         ({"replication.durability": '"process"', "storage.history_days": "0"}, "", "durability history_days"),
         ({"limits.logins_per_minute": "0", "log.level": '"debug"'}, "", "logins_per_minute level"),
-        ({"auth.provider": '"jwt"', "auth.jwks": '"http://localhost/keys"'}, "", "jwt_roles_expire jwks"),
+        (
+            {"auth.provider": '"jwt"', "auth.jwks": '"http://localhost/keys"', "auth.jwt_audience": '"game"'},
+            "",
+            "jwks",
+        ),
         (TLS | {"console.listen": '"[::]:9380"', "metrics.listen": '"[::]:9390"'}, "", "listen listen"),
         ({"alerts": "{}"}, "", "webhook_file heartbeat_file"),
         ({"plugins": f'[{{path = "{shipped_plugins()[0].as_posix()}"}}]'}, "", "path"),
@@ -138,7 +143,7 @@ def test_a_running_cluster_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             before = cluster.cli("check", "--production").stdout
             cluster.cli("secret", "set", "STORED_KEY", given="stored")
             cluster.ask("backup", str(tmp_path / "backup"))
-            cluster.file.write_text(cluster.file.read_text() + "\n[rooms]\nopen = false\n")
+            cluster.file.write_text(cluster.file.read_text().replace(OPEN_ROOMS, ""))
             after = cluster.cli("check", "--production").stdout
         finally:
             cluster.cli("down")
