@@ -78,6 +78,18 @@ def needed_edits(plugin: Plugin, table: PluginTable, level: int) -> list[str]:
     return _describe(findings)
 
 
+def client_notes(table: PluginTable, levels: Mapping[str, int]) -> Iterator[str]:
+    """Yield what changes for a game's clients. No edit of a plugin answers these, so they stop nothing."""
+    earlier = (each for each in table.registries if levels.get(each.name, KNOWN) < FeatureLevel.SAFE_RULES)
+    for name in sorted(name for plugin in earlier for name in plugin.accounts):
+        yield (
+            f"{name}.enter, {name}.finish_reset and {name}.connect will refuse a guest who has played with "
+            "`has_progress`. If your client has a sign-in, let it ask the player and repeat the call with "
+            "switch: true, and ship it first."
+        )
+        yield f"{name}.export will omit the fields that the player cannot see. Return them from on_export."
+
+
 def refuse_reread_values(former: Plugin, repaired: Plugin, table: PluginTable) -> None:
     """Raise PluginLoadError if a repair keeps a conversion that has meant something else in `former`.
 

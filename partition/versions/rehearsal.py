@@ -23,6 +23,7 @@ from connserver.plugin.reset_fields import ResetField
 from connserver.system import IMPORT_TIME_FACTOR
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
+from partition.loading.changed_rules import client_notes
 from partition.objects.store import Store
 from partition.objects.tables.bulk_load import BulkLoad
 from partition.versions.compatibility.declarations import Declarations, declarations_of
@@ -58,6 +59,7 @@ class Findings(Struct, kw_only=True):
     * `stored_loads`: the plugins in the cluster's state can be loaded. `stored_refusals` may say why not.
     * `new_loads`: so can the new ones, whatever the game data.
     * `has_plugins`: the cluster's state has any. `has_login_handler`: one of them has `@plugin.login`.
+    * `notes`: what this release changes for the clients of the stored plugins.
     * `level`: the feature level that the new plugins need.
     * `lacks_migration_source`: a version whose migrations they may need cannot be imported.
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
@@ -68,6 +70,7 @@ class Findings(Struct, kw_only=True):
     stored_loads: bool = True
     has_plugins: bool = False
     has_login_handler: bool = False
+    notes: list[str] = []
     stored_refusals: list[str] = []
     new_loads: bool = True
     level: int = 0
@@ -120,8 +123,9 @@ class Rehearser:
         objects = cache(partial(_read_objects, snapshot))
         running = self._load_stored(stored)
         self.findings.has_plugins |= bool(stored.plugins)
-        if running is not None and running.login is not None:
-            self.findings.has_login_handler = True
+        if running is not None:
+            self.findings.has_login_handler |= running.login is not None
+            self.findings.notes = list(client_notes(running, stored.chosen_levels))
         try:
             if running is not None and self._is_upgrade:
                 self._add_result(check_stored(objects(), stored, running))

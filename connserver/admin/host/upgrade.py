@@ -91,7 +91,7 @@ class UpgradePlan:
     restart: Callable[[], None] | None
     """Restarts this host with this version. None if no restart is planned."""
     notes: Sequence[str] = ()
-    """The changed defaults that affect this host."""
+    """The changed defaults that affect this host, and what changes for clients."""
 
     def preview(self) -> UpgradeResult:
         """Return the result of a dry run."""
@@ -149,6 +149,7 @@ def plan_upgrade(
             notes = check_changed_defaults(
                 first, config, has_plugins=findings.has_plugins, has_login_handler=findings.has_login_handler
             )
+            notes += findings.notes
         restart = choose_restart(config, supervisor, warn)
     return UpgradePlan(
         config=config,

@@ -145,6 +145,8 @@ def _with_findings(
             )
         raise ClusterError(refusal.replace(f"{game.staged}/", ""))
     _require_consent(game, risks_of(findings))
+    for note in findings.notes:
+        print(f"Note: {note}")
     if findings.start_refusal and not is_live:
         raise ClusterError(
             f"the new libraries need a stop, after which the game would not start: {findings.start_refusal}\n"

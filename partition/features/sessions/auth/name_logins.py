@@ -71,4 +71,4 @@ class NameLogins:
         if self._dev_provider in ("hmac", "jwt"):
             return True
         plugins = self._outcomes.plugins
-        return plugins.login is not None and not any(each.has_accounts for each in plugins.registries)
+        return plugins.login is not None and not plugins.accounts  # those admit only `player-…`

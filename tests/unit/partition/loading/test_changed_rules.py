@@ -14,6 +14,7 @@ from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
 from partition.loading.assembly import assemble
+from partition.loading.changed_rules import client_notes
 from partition.loading.loader import load_plugin
 from tests.support.plugin_folders import plugin_folder
 
@@ -293,3 +294,10 @@ def test_a_native_plugin_confirms_its_edits_in_its_manifest(tmp_path: Path) -> N
     with pytest.raises(PluginLoadError, match=r"plugin\.toml of a C\+\+ plugin"):
         load("")
     load("edition = 2027")
+
+
+def test_what_changes_for_the_clients_of_accounts_is_noted(tmp_path):
+    table = assemble([load_plugin(write(tmp_path, 'Accounts(plugin, "account")'))])
+    sign_in, export = client_notes(table, {"game": OLDEST})
+    assert "has_progress" in sign_in and "account.export" in export
+    assert not list(client_notes(table, {"game": KNOWN}))
