@@ -45,7 +45,11 @@ def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[int]]:
     """
     calls = []
     swallowing_lines = []
-    for node in ast.walk(ast.parse(source)):
+    try:
+        tree = ast.parse(source)
+    except SyntaxError:  # a test has edited the file since its import
+        return [], []
+    for node in ast.walk(tree):
         match node:
             case ast.Expr(value=ast.Call(func=name, args=[ast.Constant(value=str(argument)), *_])):
                 calls.append((node.lineno, ast.unparse(name), argument))

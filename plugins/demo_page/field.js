@@ -4,11 +4,14 @@ const SIZE = 100;
 const COLOURS = ["#ff8a5c", "#ffd15c", "#7da7ff", "#cf8dff"];
 const KEYS = { ArrowLeft: "KeyA", ArrowRight: "KeyD", ArrowUp: "KeyW", ArrowDown: "KeyS" };
 const field = document.getElementById("field"), pen = field.getContext("2d");
-let match, method, caption;
+let match, method, caption, nickname;
 
-/** Shows a room, or an empty field. `input` names the method that takes the goal; `backdrop()` returns a large text. */
-export function showField(room, input, backdrop = () => "") {
-  [match, method, caption, goal] = [room, input, backdrop, undefined];
+/**
+ * Shows a room, or an empty field. `input` names the method that takes the goal, `backdrop()` returns a large text,
+ * and `label(name)` a player's readable name.
+ */
+export function showField(room, input, backdrop = () => "", label = name => name) {
+  [match, method, caption, nickname, goal] = [room, input, backdrop, label, undefined];
   room?.on("players", ({ key, value, old }) => {
     const pawn = room.smooth("pawns")[key];
     if (pawn && value?.gems > old?.gems) sparks.push({ x: pawn.x, y: pawn.y, since: performance.now() });
@@ -21,7 +24,7 @@ const colourOf = number => COLOURS[number % COLOURS.length];
 function showScores(room) {
   const rows = Object.entries(room.shared.players ?? {}).map(([key, { name, gems }], number) => {
     const [row, who, score] = ["li", "span", "b"].map(tag => document.createElement(tag));
-    who.textContent = name;  // never as HTML, because players choose their names
+    who.textContent = nickname(name);  // never as HTML, because players choose their names
     score.textContent = gems;
     row.className = key === room.key ? "me" : "";
     row.style.setProperty("--own", colourOf(number));
@@ -75,7 +78,7 @@ function draw() {
   steer(pawns[match.key]);
   write(caption(), 50, 62, 36, "#ffffff0d");
   gems.forEach(drawGem);
-  Object.keys(players).forEach((key, number) => pawns[key] && drawPawn(pawns[key], key, players[key].name, colourOf(number)));
+  Object.keys(players).forEach((key, number) => pawns[key] && drawPawn(pawns[key], key, nickname(players[key].name), colourOf(number)));
   sparks = sparks.filter(({ since }) => performance.now() - since < 700);
   for (const { x, y, since } of sparks) write("+1", x, y - 7 - (performance.now() - since) / 120, 4, "#5fe3c0");
 }

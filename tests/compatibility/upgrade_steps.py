@@ -21,7 +21,9 @@ def apply_upgrade_steps(folder: Path) -> None:
                 path.write_text(_with_name_replaced(source, old, new), encoding="utf-8")
     for path in folder.rglob("*.py"):
         source = path.read_text(encoding="utf-8")
-        if "plugin.http(" in source or "unique=" in source:
+        if "import ADMITS_BY_DEFAULT, " in source:  # this name of a public module was never documented
+            path.write_text(source.replace("import ADMITS_BY_DEFAULT, ", "import "), encoding="utf-8")
+        elif "plugin.http(" in source or "unique=" in source:
             path.write_text(_with_safe_declarations(source), encoding="utf-8")
 
 

@@ -84,7 +84,9 @@ def test_a_streak_pays_once_for_each_day_with_an_accepted_claim(seed: int) -> No
         play(world, 5 * seed + day, act, steps=10)
         for name, days in lengths.items():
             days.append(days[-1] + 1 if name in claimed else 0)
-        world.restart(DAY_S - 100)
+        for player in players:
+            player.call("logout")
+        world.advance(DAY_S - 100)
         players[:] = [world.login(player.user) for player in players]
     for player in players:
         assert world.fields(player)["streaks"] == [length for length in lengths[player.user] if length]

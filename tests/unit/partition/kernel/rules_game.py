@@ -90,7 +90,7 @@ def probe_until_committed(ctx: Context, handler: str, me: Any) -> None:
         probe(ctx, handler, me)
 
 
-@plugin.kind("ledger")
+@plugin.kind("ledger", reuse_names=True)
 class Ledger(Object):
     values: list[int] = []
     answers: list[str] = []
@@ -101,12 +101,12 @@ class Live(GameState):
     gold: int = 0
 
 
-@plugin.kind("pot")
+@plugin.kind("pot", reuse_names=True)
 class Pot(Object):
     gold: int = 0
 
 
-@plugin.kind("box")
+@plugin.kind("box", reuse_names=True)
 class Box(Object):
     gold: int = 0
     runs: int = 0

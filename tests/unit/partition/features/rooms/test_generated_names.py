@@ -10,7 +10,7 @@ def test_a_finished_match_cannot_be_joined_into_existence() -> None:
     @plugin.room("match", members=(1, 4))
     class Match(RoomObject): ...
 
-    world = TestWorld([plugin])
+    world = TestWorld([plugin], open_rooms=True)
     ann, bob = world.login("ann"), world.login("bob")
     name = ann.join("match")
     assert bob.join(name) == name

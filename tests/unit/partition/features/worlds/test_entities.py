@@ -366,7 +366,11 @@ def small_game(schema, maps=("land", "cave")):
         if schema == 1
         else {"coins": nearby(0), "life": nearby(0, fast=True)}
     )
-    on_join = {"on_join": lambda self, ctx: self.teleport((3, 3), map="cave")} if "cave" in maps else {}
+
+    def enter_cave(self: Avatar, ctx: Context) -> None:
+        self.teleport((3, 3), map="cave")
+
+    on_join = {"on_join": enter_cave} if "cave" in maps else {}
     hero = type("Hero", (Avatar,), {"__annotations__": dict.fromkeys(fields, int), **fields, **on_join})
     world.avatar("hero", schema=schema)(hero)
     if schema == 2:
