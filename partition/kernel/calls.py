@@ -380,6 +380,9 @@ class Calls:
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
             if call.mode is CallMode.OPTIONAL:
                 outcome.error = None
+        is_by_other = call.caller.user != me and (call.caller.user or call.caller.is_client)
+        if is_by_other and outcome.is_durable:
+            self._outcomes.called_by_other.emit(me)
         self.finish(call, outcome)
 
     def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:

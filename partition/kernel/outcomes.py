@@ -84,6 +84,8 @@ class Outcomes:
         """This outcome has filled `Store.deleted_users`."""
         self.user_changed: Signal[[Image, Caller]] = Signal()
         """A user object was deleted, or was changed by a caller other than its own user."""
+        self.called_by_other: Signal[[int]] = Signal()
+        """A call of another player, an operator or a webhook has run on this object, with an effect."""
         self.paid: Signal[[int]] = Signal()
         """A payment has reached this user."""
         self.payment_stored: Signal[[Outcome]] = Signal()

@@ -209,7 +209,7 @@ def _webhook_keys(plugin: Plugin, table: PluginTable) -> Findings:
     for route in plugin.http_routes:
         if route.key and not route.merge and not is_server_code(route.function):
             change = "a key no longer expires after 30 days, so a renewal with the same key is parked"
-            edit = "if your provider repeats keys, add the invoice or the period to `key`"
+            edit = "if your provider repeats keys, add the period to those of future payments only"
             yield route.source, f"{route.name}: {change}; {edit}"
 
 

@@ -46,8 +46,5 @@ def retired_name_id(oid: int) -> int:
 
 def name_retired(name: str) -> ClientError:
     """Return the error for an attempt to use a retired name."""
-    reason = (
-        f"the name {name!r} belonged to a deleted object, and its kind lacks `reuse_names=True`; choose "
-        "another name"
-    )
+    reason = f"the name {name!r} belonged to a deleted object, and cannot be used again; choose another name"
     return ClientError("conflict", reason, code="name_retired")

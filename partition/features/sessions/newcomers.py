@@ -3,26 +3,31 @@
 Progress can be in any object, so this module watches the ways in which it comes about. A *newcomer* is a user
 who has only what every first login gets. That ends when the user
 
-* logs in again, because games reward visits;
+* logs in again or stays for a while, because games reward visits and time;
 * enters a room or a world, whose inputs do not pass through here;
 * makes a request that changes or sends anything, except with a method of `Accounts`;
-* is changed by another player, an operator or a webhook, or by a timer while online.
+* is changed or given something by another player, an operator or a webhook, or is changed by a timer while
+  online.
 
 Invariant: a user without the record counts as having progress, so a missing record never loses anything.
 """
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from partition.features.dispatcher import GroupOutcomes
+from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.handlers.effects import Outcome
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.messages.callers import Caller
 from partition.objects.record_ids import record_id
+
+LONG_VISIT_S: Final = 300.0
+"""A flood of logins does not keep its connections for this long."""
 
 
 class Newcomer(StoredRecord):
@@ -42,7 +47,9 @@ class Newcomers:
         """Newcomers during an upgrade. A primary of the previous release would let them play and keep their
         records, so a failover must forget them."""
         sessions.joining.connect(self.remove)
+        sessions.unbinding.connect(self._on_unbinding)
         outcomes.user_changed.connect(self._on_user_changed)
+        outcomes.called_by_other.connect(self._on_called)
 
     def __contains__(self, user: int) -> bool:
         return user in self._unstored or _newcomer_id(user) in self._objects
@@ -68,6 +75,14 @@ class Newcomers:
         has_effect = outcome.is_durable or outcome.deferred or store.has_unsaved_transients(user)
         if has_effect and method.rpartition(".")[0] not in self._dispatcher.plugins.accounts:
             self.remove(user)
+
+    def _on_unbinding(self, session: Session) -> None:
+        if self._sessions.turn.now - session.logged_in >= LONG_VISIT_S:
+            self.remove(session.user)
+
+    def _on_called(self, target: int) -> None:
+        if self._dispatcher.plugins.accounts:
+            self.remove(target)
 
     def _on_user_changed(self, image: Image, caller: Caller) -> None:
         is_deleted = image.data is None

@@ -64,6 +64,8 @@ class SessionRegistry:
         """The roles that operators gave to users; kept by `partition.features.sessions.auth.roles`."""
         self.joining: Signal[[int]] = Signal()
         """A session of this user begins to join a room or a world."""
+        self.unbinding: Signal[[Session]] = Signal()
+        """A session is about to lose its connection."""
         self.leaving: Session | None = None
         """The session whose `on_leave` or `on_expire` hooks are running. It does not count as connected."""
         self._changed_views: dict[int, None] = {}
@@ -421,6 +423,7 @@ class SessionRegistry:
 
     def _unbind(self, session: Session) -> None:
         if session.binding is not None:
+            self.unbinding.emit(session)
             self._by_binding.pop(session.binding, None)
             session.binding = None
 

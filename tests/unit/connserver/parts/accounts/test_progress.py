@@ -74,6 +74,14 @@ def game() -> Plugin:
     def give(ctx: Context, me: Player, to: Ref[Object]) -> None:
         ctx.call(to, pay)
 
+    @plugin.internal
+    def receive_guild(ctx: Context, me: Player) -> None:
+        ctx.objects.create(Guild, near=me, members=[me.named])
+
+    @plugin.method("game.bequeath")
+    def bequeath(ctx: Context, me: Player, to: Ref[Object]) -> None:
+        ctx.call(to, receive_guild)
+
     @plugin.method("game.lend")
     def lend(ctx: Context, me: Player, to: Player) -> None:
         to.gold += 1
@@ -103,6 +111,7 @@ PROGRESS: dict[str, Callable[[TestWorld, Client], object]] = {
     "room by name": lambda world, guest: guest.join("match:1"),
     "matchmaking": lambda world, guest: guest.join("match"),
     "gift": lambda world, guest: open_as(world, "ann").call("game.give", to=guest.oid),
+    "gift of an object": lambda world, guest: open_as(world, "ann").call("game.bequeath", to=guest.oid),
     "transaction": lambda world, guest: open_as(world, "ann").call("game.lend", to=guest.oid),
     "idling": lambda world, guest: world.advance(3601),
     "second visit": lambda world, guest: open_as(world, "guest").call("logout"),
@@ -128,6 +137,12 @@ def test_a_gift_keeps_an_absent_guest(world: TestWorld, giver: str) -> None:
         open_as(world, "ann").call("game.lend", to=guest.oid)
     world.advance(61 * DAY_S)
     assert guest.oid in world.all("player")
+
+
+def test_a_guest_who_has_stayed_for_a_while_is_kept(world: TestWorld) -> None:
+    guest = open_as(world, "guest")
+    world.advance(600)
+    assert is_kept(world, guest)
 
 
 def test_a_guest_who_has_only_looked_is_neither_asked_nor_kept(world: TestWorld) -> None:
