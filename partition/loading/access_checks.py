@@ -44,6 +44,7 @@ IGNORED: Final = (
     "ignores the result of `{0}`; let that function raise Refused instead of returning a verdict, or write "
     "`_ = ` before the call if access does not depend on it"
 )
+NOT_RUN: Final = "calls `{0}`, whose body does not run; write that function without `async` and `yield`"
 NO_VERDICT: Final = 'returns `{0}`, which is no verdict; write `raise Refused("code")` or `return True` here'
 UNCLEAR: Final = (
     "returns `{0}`, and None would allow; write `return bool({0})` if that is true for the players who may "
@@ -129,6 +130,8 @@ class _Check:
                 self._report(statement.lineno, IGNORED, value)
             else:
                 inner.review("override")
+        elif suspending_function(self._callee(value)):
+            self._report(statement.lineno, NOT_RUN, value)
         elif helper := self._helper(value):
             results = [result for _, result in results_of(helper) if result]
             if returns_bool(helper) or any(is_boolean(each) or _is_refusal(each) for each in results):
@@ -147,15 +150,18 @@ class _Check:
                 return _Check(self._overridden[0], self._cls, self._overridden[1:])
         return None
 
-    def _helper(self, value: ast.expr) -> ast.FunctionDef | None:
-        """Return the function of the game that an expression calls, if it is global or a method of `self`."""
+    def _callee(self, value: ast.expr) -> Any:
+        """Return what an expression calls, if that is global or an attribute of `self`."""
         match value:
             case ast.Call(func=ast.Name(id=name)):
-                helper = self._function.__globals__.get(name)
+                return self._function.__globals__.get(name)
             case ast.Call(func=ast.Attribute(value=ast.Name(id="self"), attr=name)):
-                helper = getattr(self._cls, name, None)
-            case _:
-                return None
+                return getattr(self._cls, name, None)
+        return None
+
+    def _helper(self, value: ast.expr) -> ast.FunctionDef | None:
+        """Return the syntax of the game's function that an expression calls."""
+        helper = self._callee(value)
         return function_syntax(helper) if inspect.isfunction(helper) and not _is_ours(helper) else None
 
     def _only_raises(self, value: ast.expr) -> bool:

@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 
 from tests.compatibility.accepted_breaks import FILE, accepted_breaks
 from tests.compatibility.public_tests import PublicTests
-from tests.compatibility.upgrade_steps import apply_upgrade_steps
+from tests.compatibility.upgrade_steps import apply_upgrade_steps, edit_samples
 from tests.support.commits import RELEASE_COMMITS, ROOT, unpack
 
 FOLDERS = ("tests/unit/connserver", "tests/unit/partition", "tests/plugins")
@@ -30,6 +30,7 @@ def prepare(release: str, folder: Path) -> None:
     """Write the public part of a release's tests into a folder, without the release's product."""
     unpack(release, folder)
     apply_upgrade_steps(folder / "tests")
+    edit_samples(folder / "plugins")
     tests = PublicTests(folder, ACCELERATORS)
     for path in sorted(path for name in FOLDERS for path in (folder / name).rglob("test_*.py")):
         tests.reduce(".".join(path.relative_to(folder).with_suffix("").parts))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 RENAMED_ARGUMENTS = {"partitions": "groups"}
@@ -25,6 +26,16 @@ def apply_upgrade_steps(folder: Path) -> None:
             path.write_text(source.replace("import ADMITS_BY_DEFAULT, ", "import "), encoding="utf-8")
         elif "plugin.http(" in source or "unique=" in source:
             path.write_text(_with_safe_declarations(source), encoding="utf-8")
+
+
+def edit_samples(plugins: Path) -> None:
+    """Let the samples in a folder create their channels, nicknames and zones again after deleting them."""
+    for file in (plugins / "chat/main.py", plugins / "world/main.py"):
+        source = file.read_text(encoding="utf-8")
+        edited = re.sub(
+            r'(@plugin\.kind\("(?:chat-channel|chat-nick|zone)")', r"\1, reuse_names=True", source
+        )
+        file.write_text(edited, encoding="utf-8")
 
 
 def _with_safe_declarations(source: str) -> str:

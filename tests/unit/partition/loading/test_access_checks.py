@@ -136,6 +136,7 @@ def test_an_evident_check_needs_no_annotation(tmp_path, body):
             on_join("self._deny()  # here") + "\n    def _deny(self): return Refused('no')",
             "ignores the result",
         ),
+        ("async def ask(ctx): ...\n" + on_join("ask(ctx)  # here"), "whose body does not run"),
         (on_join(f"if {IS_STRANGER}:\n    return 'closed'  # here"), "which is no verdict"),
         ("plugin.gate(lambda ctx: TESTERS.get(ctx.user_name))  # here", "None would allow"),
         (f"plugin.gate(lambda ctx: {IS_TESTER})\n" + on_join("pass"), "['ann']"),
