@@ -160,6 +160,9 @@ class Tokens:
 
     def _check(self, claims: Mapping[str, Any], wall: float) -> None:
         """Check when and for whom the token is valid. Other claims can be anything."""
+        if any(str(claims.get(name)).lower() == "refresh" for name in ("token_type", "typ", "type")):
+            # It has the same signature, but lives longer, and only its issuer knows whether it is revoked.
+            raise _refused("it is a refresh token; send the access token")
         options: dict[str, ClaimsOption] = {
             name: {"essential": True, "value": value} for name, value in self._expected.items()
         }

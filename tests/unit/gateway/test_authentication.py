@@ -72,6 +72,15 @@ def test_a_token_can_say_how_its_user_is_shown(secret_file: Path) -> None:
     assert who.identify({"msg": "login", "token": token(claims)}, NOW).claims == {}
 
 
+def test_a_refresh_token_does_not_log_in(secret_file: Path) -> None:
+    who = provider(AuthConfig(provider="hmac", secret_file=secret_file))
+    claims = {"sub": "ann", "exp": NOW + 60}
+    assert "refresh token" in refusal(who, token=token({**claims, "token_type": "refresh"})).reason
+    assert (
+        who.identify({"msg": "login", "token": token({**claims, "token_type": "access"})}, NOW).user == "ann"
+    )
+
+
 def test_a_valid_token_gives_user_and_roles(secret_file: Path) -> None:
     who = provider(AuthConfig(provider="hmac", secret_file=secret_file))
     assert not who.implicit

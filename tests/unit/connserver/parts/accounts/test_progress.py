@@ -112,6 +112,7 @@ PROGRESS: dict[str, Callable[[TestWorld, Client], object]] = {
     "matchmaking": lambda world, guest: guest.join("match"),
     "gift": lambda world, guest: open_as(world, "ann").call("game.give", to=guest.oid),
     "gift of an object": lambda world, guest: open_as(world, "ann").call("game.bequeath", to=guest.oid),
+    "operator's gift": lambda world, guest: world.call_object(guest, "game.receive_guild"),
     "transaction": lambda world, guest: open_as(world, "ann").call("game.lend", to=guest.oid),
     "idling": lambda world, guest: world.advance(3601),
     "second visit": lambda world, guest: open_as(world, "guest").call("logout"),
