@@ -111,10 +111,10 @@ class _Check:
             elif not (is_predicate or is_boolean(value) or self._only_raises(value)):
                 self._report(line, NO_VERDICT if isinstance(value, LITERALS) else UNCLEAR, value)
                 return False
-        for line, value in results:
+        for line in (line for line, value in results if value is None):
             # A bare `return` evidently allows only if it is the last statement, or skips a refusal.
-            is_early = value is None and line != syntax.body[-1].lineno
-            if (value is None and verdicts) or (is_early and line > self._last_refusal(syntax)):
+            is_evident = line == syntax.body[-1].lineno or line <= self._last_refusal(syntax)
+            if verdicts or not is_evident:
                 self._report(line, BARE)
                 return False
         if verdicts and not always_exits(syntax.body):
