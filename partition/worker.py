@@ -486,7 +486,7 @@ class Worker:
             self._clock.follow(role.clock)
         self._memory.before_promotion()
         try:
-            self._plugins.load_from(backup.store)
+            self._plugins.load_from(backup.store, is_promoted=True)
             active = self._active = promote(services, backup, archiver, granted, role)
         except PluginLoadError as error:
             log.error("plugin.refused", error=str(error))

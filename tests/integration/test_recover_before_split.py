@@ -122,7 +122,15 @@ def test_another_cluster_can_start_from_the_cut(postgres: str, groups: int) -> N
     cut = Image(object_id(0, CURSOR_LOCAL + 1), CURSOR, 1, msgpack.packb({"source": 1, "number": 9999}))
     bank.write(0, 3, [*(image for image in bank.mesh.members[0].store.images() if image.oid != cut.oid), cut])
     with bank.connection.transaction():
-        _become(bank.connection, postgres, name="other", groups=groups, cluster_id="c" * 16, reserved=0)
+        _become(
+            bank.connection,
+            postgres,
+            name="other",
+            groups=groups,
+            cluster_id="c" * 16,
+            reserved=0,
+            plugin_folders={},
+        )
     bank.mesh.begun = even_groups(groups)
     row = bank.connection.execute("SELECT max(archived_op) FROM partition_groups").fetchone()
     assert row is not None and 0 < row[0] < split_base_op(1), (
