@@ -155,5 +155,5 @@ def test_check_names_a_server_that_does_not_sync(
     monkeypatch.setitem(server.settings, "fsync", "off")
     server.start(600)
     assert "set fsync = on" in storage_problem(config).note
-    assert storage_problem(ClusterConfig(storage=storage)) == ("", "")
+    assert storage_problem(config.with_setting("replication.durability", "process")) == ("", "")
     server.stop(60)
