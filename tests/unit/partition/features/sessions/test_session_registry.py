@@ -38,6 +38,7 @@ class Counting(Store):
 def sessions_of(kept: Kept) -> SessionRegistry:
     sessions = SessionRegistry(kept.objects, 120.0, inf)
     sessions.joining.connect(lambda user: None)
+    sessions.unbinding.connect(lambda session: None)
     sessions.load()
     return sessions
 
