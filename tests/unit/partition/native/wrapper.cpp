@@ -15,7 +15,7 @@ struct Person : cs::Object {
     std::int32_t small = 0;
     std::int64_t rings = 0;
     template <class F> void fields(F &field) {
-        field("nick", nick, cs::unique);
+        field("nick", nick, cs::indexed);
         field("seal", seal);
         field("memo", memo);
         field("friends", friends);
