@@ -23,7 +23,7 @@ def world() -> Iterator[TestWorld]:
     where = folder() / "wrapper"
     if not where.exists():
         library(where, "// c++\n" + SOURCE.read_text(), "-std=c++17", *KEPT_APART, plugin="wrapper")
-    world = TestWorld([load_plugin(where)])
+    world = TestWorld([load_plugin(where)], open_rooms=True)
     yield world
     world.check()
 
