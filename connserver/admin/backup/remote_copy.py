@@ -212,7 +212,7 @@ class RemoteCopy:
         return environment
 
     def remotes(self) -> list[Remote]:
-        """Return the remotes behind the location. Those that authenticate by themselves may be omitted."""
+        """Return the remotes behind the location. A remote that verifies its own server may be omitted."""
         if ":" not in self.location:
             return []
         with suppress(OSError):  # this saves most remotes a second process for each request
