@@ -470,11 +470,12 @@ class Context(ABC):
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
         """Run a `@plugin.background` function in another thread or process, where it may block.
 
-        `then` and the `Reply` work as in `ctx.call`. If the worker crashes, the work is lost and `then` does
-        not run.
+        `then` and the `Reply` work as in `ctx.call`. If the worker crashes, the function is not repeated, and
+        `then` gets `refused` with the code `interrupted`. The arguments that `then` declares are stored for
+        that, unless one is `sensitive`; the `then` is then listed as discarded.
 
-        A method that returns the `Reply` should have no other effects, because it runs again if the worker
-        crashes before the client receives the reply.
+        A handler that returns the `Reply` stores no arguments. It can have no other effects, because it may
+        run again after a crash.
 
         If the function is declared with `durable=True`, the job commits with this handler, which may also
         change objects. The function then runs at least once, and `then` exactly once, even on an entity. Each

@@ -101,7 +101,8 @@ class Continuation(StoredRecord):
 
     `parked` is set once it has failed, even while it only awaits a retry; the field's name is stored.
 
-    `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
+    `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held` and
+    `unstored_then`, see `Calls.hold`.
     `cancelled` is the error that `question` gets instead of the result, because `then` will never run.
     """
 
@@ -116,6 +117,7 @@ class Continuation(StoredRecord):
     moving_id: int = msgspec.field(default=0, name="entity")
     is_held: bool = False
     cancelled: Refusal | None = None
+    unstored_then: str = ""
 
     def as_call(self, target: int) -> CallObject:
         """Return its `then` as a call of this object."""
@@ -156,7 +158,7 @@ class Calls:
         outcomes.deleted.connect(self._object_deleted)
 
     def load(self) -> None:
-        """Index the continuations, and fail the requests that awaited the former worker's threads."""
+        """Index the continuations, and fail those that awaited the former worker's threads."""
         for oid, record in self._objects.all(Continuation):
             self._index(oid, record)
             if record.parked is not None:
@@ -189,13 +191,11 @@ class Calls:
 
     def _interrupt_held(self, oid: int, record: Continuation) -> None:
         """End what has awaited work in the former primary's memory; see `hold`."""
-        if record.question is None:
-            where = format_oid(record.origin)
-            self._outcomes.dispatcher.report(f"a parked `then` at {where} was only in memory, and is lost")
-            lost = CallObject(
-                target=record.origin, method="then", arguments={}, caller=record.caller, continuation=0
-            )
-            self._executor.list_lost(lost, "it was only in the memory of the former primary")
+        has_receiver = record.then or record.question is not None or record.cancelled is not None
+        if record.unstored_then or not has_receiver:  # 0.9.0 has not stored the name
+            lost = replace(record.as_call(record.origin), method=record.unstored_then or "then")
+            reason = "a restart has interrupted it, and its arguments must not be stored"
+            self._executor.list_lost(lost, reason, error_of(INTERRUPTED), kind="then")
         # Later, because plugins have no time limit or crash guard while the group loads.
         self._router.send_later(oid, Return(oid, None, INTERRUPTED))
 
@@ -335,22 +335,20 @@ class Calls:
         self._index(oid, continuation)
         return oid
 
-    def hold(self, origin: int, caller: Caller, request: PendingRequest | None) -> int:
-        """Store a request that awaits work in memory, and return the ID for `release`.
+    def hold(self, continuation: Continuation) -> int:
+        """Store a continuation that awaits work in memory, and return the ID for `release`.
 
-        Nothing of the work is stored. If it is lost, the next worker fails the request with INTERRUPTED.
-        Without a request, the ID stands for a parked `then`, whose loss is an incident.
+        If the work is lost, the next worker passes INTERRUPTED to it, and lists its `unstored_then`.
         """
-        oid = self._objects.allocate(partition_of(origin))
-        self._objects.put(
-            oid,
-            Continuation(origin=origin, then="", arguments={}, caller=caller, question=request, is_held=True),
-        )
+        oid = self._objects.allocate(partition_of(continuation.origin))
+        self._objects.put(oid, replace(continuation, is_held=True))
+        self._index(oid, continuation)
         return oid
 
     def release(self, oid: int) -> None:
-        """Take a held request back to answer it."""
-        self._objects.delete(oid, Continuation.KIND)
+        """Delete what `hold` has stored, because its work has ended."""
+        if (continuation := self._objects.get(oid, Continuation)) is not None:
+            self._delete(oid, continuation)
 
     def _on_call(self, call: CallObject) -> None:
         if call.target in self._store or not self.moving.is_away(call.target):

@@ -15,12 +15,13 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.model import pack
 from partition.features.core import Core
 from partition.features.sessions.people import People
+from partition.kernel.calls import Continuation
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import stored_call
 from partition.kernel.late_refusals import has_taken_effect
-from partition.kernel.waiting.work import Failure, Work
+from partition.kernel.waiting.work import Work
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
@@ -47,16 +48,37 @@ class BackgroundWork:
         self._origins.pop(oid, None)
 
     def _start(self, work: Background, caller: Caller, request: PendingRequest | None) -> None:
-        if work.deferred and request is not None:
-            held = 0 if work.runs_again else self._core.calls.hold(work.oid, caller, request)
-            work = replace(work, question=request, held=held)
+        if work.deferred:
+            work = replace(work, question=request)
         if work.then and work.oid in self._core.dispatcher.store:
             work = replace(work, origin=self._origins.setdefault(work.oid, _Origin()))
             self.awaited[id(work.arguments)] = work
+        is_awaited = work.origin is not None or work.question is not None
+        if is_awaited and not work.runs_again:
+            work = replace(work, held=self._hold(work, caller))
         if work.call is None:
             self._submit(work, caller)
         else:
             self._core.calls.send_from_memory(work.call, caller, partial(self.finish, work, caller))
+
+    def _hold(self, work: Background, caller: Caller) -> int:
+        """Store what the next primary needs to end the work, if this one crashes."""
+        question = work.question
+        held = Continuation(origin=work.oid, then="", arguments={}, caller=caller, question=question)
+        then = self._core.dispatcher.plugins.called(work.then) if work.origin is not None else None
+        if then is None:
+            return self._core.calls.hold(held)
+        arguments = {name: value for name, value in work.arguments.items() if then.signature.takes(name)}
+        # Returning the `Reply` is how games check a password, so all arguments then count as sensitive.
+        is_storable = not any(work.deferred or name in work.sensitive for name in arguments)
+        if is_storable:
+            held = replace(held, then=work.then, arguments=arguments)
+        elif question is None:
+            held = replace(held, unstored_then=work.then)
+        elif work.is_later_step and not question.awaited_by and not then.is_built_in:
+            # An earlier step may have taken gold, which only a `then` could give back.
+            held = replace(held, unstored_then=work.then)
+        return self._core.calls.hold(held)
 
     def finish(
         self, work: Background, caller: Caller, result: Result, returned: Return | None = None
@@ -65,7 +87,7 @@ class BackgroundWork:
 
         `returned` is the message with that result, if the work was a call.
         """
-        self.run_then(_Finished(object(), self, work, caller, result, returned))
+        self.run_then(_Finished(work.held or object(), self, work, caller, result, returned))
 
     def run_then(self, finished: _Finished) -> None:
         """Make an attempt at the `then` of finished work."""
@@ -110,12 +132,6 @@ class BackgroundWork:
         """Answer with an error, once the outcome that is being applied is complete."""
         self._core.executor.soon(replace(finished, error=error))
 
-    def give_id(self, finished: _Finished) -> None:
-        """Reserve the ID by which operators know a parked `then`. Its arguments stay in memory."""
-        if not finished.work.held:
-            finished.key = self._core.calls.hold(finished.work.oid, finished.caller, None)
-            finished.work = replace(finished.work, held=finished.key)
-
 
 def _policy_of(work: Background) -> policies.Policy:
     if work.runs_again:
@@ -138,10 +154,6 @@ class _Finished(Work):
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         self.background.run_then(self)
-
-    def store(self, failure: Failure) -> None:
-        if failure.is_parked:
-            self.background.give_id(self)
 
     def abandon(self, error: Refusal) -> None:
         self.background.fail_soon(self, error)

@@ -61,7 +61,7 @@ def measure(password: str) -> int:
 
 @plugin.internal
 def measured(ctx: Context, me: Player, result: Result) -> Result:
-    me.gold += 1
+    me.gold += result.ok
     return result
 
 

@@ -231,12 +231,11 @@ def test_an_operator_retries_or_abandons_parked_work(game, kind, command, gold):
     assert not game.parked
 
 
-def test_the_loss_of_a_parked_then_in_memory_is_reported(game):
+def test_a_parked_then_of_a_thread_outlasts_a_restart(game):
     FAULTS["thank"] = KeyError
     game.do(WORK["then of a thread"])
     game.world.restart(1)
-    assert game.incidents_with("is lost")
-    assert len(game.world.discarded) == 1
+    assert (len(game.parked), game.world.discarded) == (1, [])
 
 
 def test_what_an_earlier_release_has_parked_waits_for_the_operator(game):
