@@ -12,6 +12,7 @@ from partition.features.dispatcher import Dispatcher, GroupOutcomes
 from partition.features.host import Host
 from partition.features.ledger.blanking import Blanking
 from partition.features.ledger.closures import Hold
+from partition.features.ledger.entries import EXPIRING
 from partition.features.ledger.ledger import Ledger
 from partition.features.ledger.recording import Recording
 from partition.features.ledger.reviewing import Reviewing
@@ -47,7 +48,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.objects.schema.kinds import TIMER
 from partition.objects.store import Store
 
-EXPIRING_KINDS: Final = (TIMER, StoredRoom.KIND, StoredInstance.KIND)
+EXPIRING_KINDS: Final = (TIMER, StoredRoom.KIND, StoredInstance.KIND, EXPIRING)
 
 
 class Core:
@@ -102,7 +103,7 @@ class Core:
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = GroupOutcomes(executor, self.reply_sender, self.transients, self.timers, turn)
         self.newcomers = Newcomers(objects, self.outcomes, self.sessions)
-        self.ledger = Ledger(objects, executor, self.router)
+        self.ledger = Ledger(objects, executor, self.router, self.stops)
         self.recording = Recording(self.ledger, self.outcomes, self.router)
         self._reviewing = Reviewing(self.ledger, executor)
         self._step_notes = StepNotes(self.ledger, self.outcomes, self.router)

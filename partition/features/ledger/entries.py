@@ -216,8 +216,8 @@ class Entry(Record, kw_only=True, omit_defaults=True):
 
     @property
     def keeps_player_out(self) -> bool:
-        """Whether it is a ban that the restored code has yet to apply. Only that code can tell its terms."""
-        return self.type == "ban" and self.state in NOT_YET_APPLIED_STATES and self.is_about_user
+        """Whether it is a ban or a sign-out, for example, that the restored code has yet to apply."""
+        return self.type in ("ban", "access") and self.state in NOT_YET_APPLIED_STATES and self.is_about_user
 
     @property
     def is_uncompared(self) -> bool:

@@ -26,6 +26,7 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.executor import MAX_REASON_CHARS, NOT_RUN, Executor
 from partition.kernel.signals import Signal
+from partition.kernel.stops import Stops
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.waiting.shown_arguments import format_arguments
 from partition.kernel.waiting.work import Failure, Work
@@ -45,7 +46,7 @@ LASTING_RESPONSE_BYTES: Final = 256
 class Ledger:
     """The entries of a group. `pending` has the ids of those that wait to be applied, in order."""
 
-    def __init__(self, objects: SystemObjects, executor: Executor, router: CallRouter) -> None:
+    def __init__(self, objects: SystemObjects, executor: Executor, router: CallRouter, stops: Stops) -> None:
         self.pending: dict[int, None] = {}
         self.is_replaying = False
         """Whether a restore's entries are still being applied, here or in another group."""
@@ -62,6 +63,7 @@ class Ledger:
         self._store = executor.dispatcher.store
         self._retries = executor.retries
         self._router = router
+        self._stops = stops
         self._last_time = 0.0
         self._last_scanned_id = 0
         self._due = inf
@@ -233,7 +235,8 @@ class Ledger:
             return
         images = self._store.page(EXPIRING, self._last_scanned_id, SCAN_PAGE)
         for oid, entry in entries_in(images):
-            if entry.expires > now:
+            # A clock that is set years ahead counts as a stop, and must not expire what a restore needs.
+            if entry.expires + self._stops.seconds_since(entry.at) > now:
                 continue
             if entry.is_payment:
                 self.put(oid, _without_details(entry))

@@ -136,7 +136,7 @@ class Gate:
         return self._ledger.is_replaying
 
     def restore_refusal(self, user: int) -> TurnedAway | None:
-        """Return why a restore keeps a user out: its replay runs, or has failed to repeat their ban."""
+        """Return why a restore keeps a user out: its replay runs, or has failed for their ban or access."""
         if self.is_restoring:
             return restoring()
         if any(entry.keeps_player_out for entry in self._ledger.open_entries_of(user)):
