@@ -48,6 +48,8 @@ OTHER_CONTENT: Final = Refusal(
     "such as a refund, and otherwise remove it",
     "other_content",
 )
+RELEASED: Final = Refusal("unavailable", "it has waited for an earlier webhook, and runs next", "released")
+"""The error of a failed entry that is retried without an operator."""
 STEP_PARKED: Final = "a later step is parked under an ID of its own; see `cs-cluster parked list`"
 STEP_OVERDUE: Final = (
     "a part of it has not been delivered again; unless that waits for a job, credit the rest by hand"

@@ -16,6 +16,7 @@ from partition.features.ledger.entries import (
     EXPIRING,
     KINDS,
     OPEN,
+    RELEASED,
     UNFINISHED_STATES,
     Entry,
     Slot,
@@ -193,7 +194,7 @@ class Ledger:
             failure = Failure(
                 method=entry.source, target=0, user=0, name="", error=NOT_RUN, count=1, is_parked=True
             )
-            self._retries.add(_FailedEntry(oid, self), failure)
+            self._retries.add(_FailedEntry(oid, self), failure, 0.0 if entry.error == RELEASED else inf)
 
     def describe_parked(self, oid: int, entry: Entry, row: ParkedCall) -> ParkedCall:
         """Complete a failed entry's row in the list of parked work."""
@@ -285,6 +286,8 @@ class _FailedEntry(Work):
     def needs_operator(self, failure: Failure) -> bool:
         """A provider or an operator may have refunded a payment, so no deployment retries it."""
         entry = self._read()
+        if entry.error == RELEASED:
+            return False
         return entry.is_payment or (entry.error is not None and entry.error.error == "quarantined")
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:

@@ -4,9 +4,10 @@ from random import Random
 
 import pytest
 
-from connserver.admin.calls import retry_call
+from connserver.admin.calls import retry_all_calls, retry_call
 from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, Game
+from tests.unit.partition.features.ledger.shops import Silent
 
 
 def test_purchases_and_refunds_count_once(game: Game) -> None:
@@ -50,6 +51,24 @@ def test_a_purchase_that_is_refunded_while_it_waits_delivers_nothing(game: Game)
     game.world.advance(2 * POLL_S)
     retry_call(operator(game.world), parked.call)
     game.world.advance(POLL_S)
+    assert game.field() == 100 and not game.world.parked
+    assert sorted(game.records()) == ["delivered", "refunded"]
+
+
+@pytest.mark.parametrize("allow_harm", [False, True])
+def test_a_repeated_refund_never_leaves_the_goods_of_its_waiting_purchase(
+    game: Game, allow_harm: bool
+) -> None:
+    game.bought()
+    backup = game.world.backup()
+    game.world.use([game.plugin(gems=150)])
+    game.google.refund(game.bought())
+    game.world.advance(POLL_S)
+    game.world.restore(backup)
+    assert game.field() == 100
+    game.world.use([game.plugin(gems=150)])
+    retry_all_calls(operator(game.world), allow_harm, progress=Silent())
+    game.world.advance(2 * POLL_S)
     assert game.field() == 100 and not game.world.parked
     assert sorted(game.records()) == ["delivered", "refunded"]
 

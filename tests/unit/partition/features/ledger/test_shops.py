@@ -12,8 +12,7 @@ pytestmark = pytest.mark.parametrize("style", STYLES)
 def restore(provider: Provider, backup: object) -> None:
     """A stored order goes back with the data, so support enters it again for the payments that wait."""
     provider.restore(backup)
-    if provider.style == "stored order" and provider.missing_gold():
-        assert provider.world.parked
+    if provider.style == "stored order" and provider.world.parked:
         for order in provider.orders:
             provider.check_out(order)
         provider.retry()
@@ -62,8 +61,8 @@ def test_a_restore_to_older_code(style: str, by_resend: bool) -> None:
     provider = Provider(style)
     backup = provider.world.backup()
     provider.deploy(2)
-    chest = provider.sell("ann", "chest")
     provider.sell("ann", "purse")
+    chest = provider.sell("ann", "chest")
     goods = provider.goods()[chest.receiver]
     restore(provider, backup)
     for _ in range(2):  # neither a hurried retry nor a resend uses the payment up
