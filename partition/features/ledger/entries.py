@@ -140,7 +140,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     * `remainder`: what has become of the owed steps of an `applied` entry, or of a `dismissed` one.
 
     For a webhook's `variant` and `variants`, see `partition.features.http.duplicates`. Its `fingerprint`
-    takes the place of its request.
+    and `checksum` take the place of its request.
     """
 
     key: int = field(name="k")
@@ -173,6 +173,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     variant: bytes = field(name="j", default=b"")
     variants: tuple[bytes, ...] = field(name="J", default=())
     fingerprint: bytes = field(name="f", default=b"")
+    checksum: bytes = field(name="F", default=b"")
 
     @property
     def linked_keys(self) -> tuple[int, ...]:

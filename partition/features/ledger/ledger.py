@@ -10,7 +10,7 @@ from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
-from partition.features.ledger.contents import fingerprint_of
+from partition.features.ledger.contents import checksum_of, fingerprint_of
 from partition.features.ledger.entries import (
     DETAILS_RETENTION_S,
     EXPIRING,
@@ -55,6 +55,8 @@ class Ledger:
         """An operator wants this pending entry applied now."""
         self.ended: Signal[[int]] = Signal()
         """This entry is neither pending nor running."""
+        self.placed_again: Signal[[Slot, Entry]] = Signal()
+        """This request has arrived from another key or group, and its slot already has an entry."""
         self.waived: set[tuple[int, int]] = set()
         """The slots of the payments whose next step an operator has accepted, even if it differs."""
         self._overdue_at: dict[int, float] = {}
@@ -269,7 +271,7 @@ def _without_details(payment: Entry) -> Entry:
 
 def without_request(payment: Entry) -> Entry:
     """Return a payment without the means to repeat it. A webhook can still be told from its duplicates."""
-    return replace(payment, packed=b"", fingerprint=fingerprint_of(payment))
+    return replace(payment, packed=b"", fingerprint=fingerprint_of(payment), checksum=checksum_of(payment))
 
 
 class _FailedEntry(Work):

@@ -142,6 +142,8 @@ class Recording:
         if placed.is_readdressed and fingerprint_of(former) not in (b"", fingerprint_of(entry)):
             self._send_back(entry)
             return
+        if placed.is_readdressed or entry.state == "failed":
+            self._ledger.placed_again.emit(slot, entry)
         if not placed.is_assigned and (former.state == "moved" or former.is_settled_by_hand):
             return  # its provider has sent it again, and an operator has dealt with that copy
         # An operator's request replaces an attempt without effect. A provider's retry changes nothing.

@@ -20,6 +20,7 @@ def restore(provider: Provider, backup: object) -> None:
 
 def test_duplicates(style: str) -> None:
     provider = Provider(style)
+    provider.counts_attempts = False  # or the late ones would be listed as possible renewals
     provider.sell("ann", "purse")
     provider.sell("bob", "purse")
     provider.resend_all()
