@@ -15,7 +15,7 @@ from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.access import Access
 from tests.simulation.swarm.features.backups import Backups
-from tests.simulation.swarm.features.payments import Payments, Post
+from tests.simulation.swarm.features.payments import Payments, Post, has_verdict
 from tests.simulation.swarm.restores.customers import Customer
 from tests.simulation.swarm.restores.facts import Attempt, acknowledge
 from tests.simulation.swarm.stored import Fields, Stored
@@ -47,16 +47,18 @@ class SignedPost(Post):
 
     def __init__(self, world, order: Order) -> None:
         self._order = order
+        self._has_verdict = False
         signature = hmac.digest(SIGNING_KEY, json.dumps(order.body).encode(), "sha256").hex()
         super().__init__(world, "/order", order.body, f"Signature: {signature}")
 
     @property
     def is_done(self) -> bool:
-        return any(status < 500 and status != 429 for status in self.statuses)
+        return self._has_verdict
 
     def _receive(self, data: bytes) -> None:
         super()._receive(data)
-        if self.is_done:
+        if has_verdict(data):
+            self._has_verdict = True
             acknowledge(self._world, self._order.arrival)
 
 

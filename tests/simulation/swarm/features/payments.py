@@ -1,4 +1,4 @@
-"""Purchases, refunds and webhooks. Each is credited exactly once."""
+"""Purchases, refunds and webhooks. Each is credited exactly once, and a refund follows its payment."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from partition.process import promotion
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.features.backups import Backups
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.players import Player
 from tests.simulation.swarm.stored import Fields, Stored
@@ -54,6 +55,30 @@ class Post:
             self._world.note(f"post {self.body['key']} < {self.statuses[-1]} {data.splitlines()[-1]}")
 
 
+class RefundedPost(Post):
+    """A payment whose refund is sent as soon as the game has seen it. Both are then resent independently."""
+
+    def __init__(self, world: WholeWorld, body: Fields, posts: list[Post]) -> None:
+        self._posts = posts
+        self._is_refunded = False
+        super().__init__(world, "/subscribe", body)
+
+    def _receive(self, data: bytes) -> None:
+        super()._receive(data)
+        if has_verdict(data) and not self._is_refunded:
+            self._is_refunded = True
+            key = self.body["key"]
+            refund = {"user": self.body["user"], "key": f"{key}.refund", "refunds": key}
+            self._posts.append(Post(self._world, "/subscribe", refund))
+
+
+def has_verdict(response: bytes) -> bool:
+    """Whether the game has run or listed a webhook."""
+    if b"behind_parked" in response:
+        return True
+    return response.startswith((b"HTTP/1.1 2", b"HTTP/1.1 4")) and not response.startswith(b"HTTP/1.1 429")
+
+
 class Payments(Feature):
     def __init__(self, run) -> None:
         super().__init__(run)
@@ -92,6 +117,14 @@ class Payments(Feature):
         body = {"user": turn.player.name, "key": turn.key, "is_taxed": bool(turn.dice % 2)}
         self._posts.append(Post(self.world, "/pay", body))
 
+    @action(2)
+    def refunded_webhook(self, turn: Turn) -> None:
+        """The payment may be parked for a while."""
+        if not turn.player.is_erasable:
+            refused_until = self.world.unix_time + turn.pick((-60, 0.5, 2))
+            body = {"user": turn.player.name, "key": turn.key, "refused_until": refused_until}
+            self._posts.append(RefundedPost(self.world, body, self._posts))
+
     @action(1)
     def call_over_http(self, turn: Turn) -> None:
         if not turn.player.is_erasable:
@@ -124,5 +157,7 @@ class Payments(Feature):
             key = post.body["key"]
             is_undone = "user" not in post.body and key in self.run.feature(Undo).tickets  # payments stay
             require(stored.tickets[key] or is_undone, "an acknowledged HTTP request is lost", post.body)
+            if "refunds" in post.body and post.body["refunds"] not in self.run.feature(Backups).left_out:
+                require(not stored.tickets[f"{key}.early"], "a refund has overtaken its payment", post.body)
             if post.body.get("is_taxed"):
                 require(stored.tickets[f"{key}.taxed"], "a webhook's call is lost", post.body)

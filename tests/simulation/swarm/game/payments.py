@@ -51,6 +51,22 @@ def collect_tax(ctx: Context, me: Vault, payer: Player, key: str) -> None:
     transfer(payer, me, 0)
 
 
+@plugin.http(
+    "POST",
+    "/subscribe",
+    on=lambda request: request.json()["user"],
+    verify=lambda _: True,
+    key=lambda request: request.json()["key"],
+)
+def subscribe(ctx: Context, me: Player, request: HttpRequest) -> None:
+    event = request.json()
+    if ctx.now < event.get("refused_until", 0):
+        raise Refused("sold_out")
+    if "refunds" in event and event["refunds"] not in me.tickets:
+        stamp(me, f"{event['key']}.early")
+    stamp(me, event["key"])
+
+
 def verify(request: HttpRequest) -> None:
     request.verify_hmac("the provider's key", "Signature")
 
