@@ -12,6 +12,7 @@ from connserver.admin.plugins import rollout
 from connserver.cluster.messages import OutputKind
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
+from partition.features.http import order
 from partition.features.ledger.merging import Merge
 from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.watches import Watches
@@ -82,6 +83,7 @@ MUTATIONS = {
         (_LateCommit, "_is_independent", lambda _, kind, body: kind == OutputKind.STATE), "can still be lost"
     ),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
+    "webhooks_unordered": Mutation((order, "_holds_up", lambda _: False), "has overtaken its payment"),
 }
 
 
