@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.support.idle import skip_time
 from tests.unit.partition.features.ledger.shops import GIFTS, STYLES, Provider
 
 pytestmark = pytest.mark.parametrize("style", STYLES)
@@ -24,7 +25,7 @@ def test_duplicates(style: str) -> None:
     provider.sell("ann", "purse")
     provider.sell("bob", "purse")
     provider.resend_all()
-    provider.world.restart(40 * 86_400)
+    skip_time(provider.world, 40 * 86_400)
     provider.world.advance(4_000)
     provider.resend_all()
     provider.assert_books_balance()
