@@ -1,7 +1,8 @@
 """Helps parts with calls that run out of order.
 
-The calls of one object to another keep their order, unless one is parked. That is enough where a late call
-does no lasting harm. Stamps are for the rest:
+The calls of one object to another keep their order, but a part's parked call leaves its queue, so that a
+shard does not hold up all its players. That is enough where a late call does no lasting harm.
+Stamps are for the rest:
 
 * Changes with several senders, or in a `then`: scores, removals, penalties, mentions, and claims to names.
 * Changes that a parked call must not undo: a player's new name on a board, the blocks in a ticket, the

@@ -57,6 +57,9 @@ class CheckedCall(Protocol[T, R]):
     @overload
     def __call__(self, to: T, f: Callback, /, *, missing_ok: bool, **kw: Any) -> R: ...
 
+    @overload
+    def __call__(self, to: T, f: Callback, /, *, refusal_ok: bool, **kw: Any) -> R: ...
+
     # An object after `ctx` is usually `me`, except in the bound methods of rooms and entities.
     @overload
     def __call__(
@@ -97,6 +100,8 @@ class CheckedTimer(Protocol):
 
     @overload
     def __call__(self, f: str, /, **kw: Any) -> None: ...
+    @overload
+    def __call__(self, f: Callback, /, *, refusal_ok: bool, **kw: Any) -> None: ...
     @overload
     def __call__(
         self,

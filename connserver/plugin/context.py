@@ -354,6 +354,7 @@ class Context(ABC):
         *,
         then: Callback | None = None,
         missing_ok: bool = False,
+        refusal_ok: bool = False,
         **arguments: Any,
     ) -> Reply:
         """Call an internal method on an object in any partition.
@@ -361,7 +362,8 @@ class Context(ABC):
         The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
         calling handler.
 
-        Calls from one object to another [normally keep their order](handlers.md#the-order-of-calls).
+        Calls from one object to another [keep their order](handlers.md#the-order-of-calls), unless they
+        borrow.
 
         The called method is a separate transaction, whose refusal does not roll this handler back. To move
         something of value, let that method borrow the other side and make both changes:
@@ -377,6 +379,10 @@ class Context(ABC):
         something awaits the result. With `missing_ok=True`, it succeeds without a value instead. That does
         not cover borrowed objects. If the method itself fails while nothing awaits it, it is
         [parked](handlers.md).
+
+        A refusal that nothing awaits is [listed as discarded](handlers.md#refusals), because this handler may
+        have paid for the call. Pass `refusal_ok=True` if it loses nothing. `ctx.each` and `Timer.set` have
+        that option too.
 
         An argument wrapped in `sensitive(…)` reaches only the methods that declare it, and is not stored
         while the call waits. If `then` declares one, it waits in memory, and the rules of `ctx.background`

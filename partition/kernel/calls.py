@@ -40,7 +40,7 @@ from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.records import pack_record
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
-from partition.kernel.footprints import compensates, footprint_of, has_committed
+from partition.kernel.footprints import compensates, footprint_of, has_committed, has_taken_effect
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.arguments import RESULT
 from partition.kernel.handlers.effects import Call, Outcome
@@ -48,15 +48,13 @@ from partition.kernel.handlers.http_results import as_received, as_sent, reports
 from partition.kernel.handlers.invocation import Invocation, stored_call
 from partition.kernel.handlers.methods import Method, is_client_call
 from partition.kernel.handlers.missing_objects import name_missing_object
-from partition.kernel.late_refusals import LateRefusals, has_taken_effect
 from partition.kernel.moving_objects import MovingObjects
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
-from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
-from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.callers import Caller
 from partition.messages.operations import (
     CallMode,
     CallObject,
@@ -101,9 +99,9 @@ class Continuation(StoredRecord):
 
     `parked` is set once it has failed, even while it only awaits a retry; the field's name is stored.
 
-    `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held` and
-    `unstored_then`, see `Calls.hold`.
+    `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
     `cancelled` is the error that `question` gets instead of the result, because `then` will never run.
+    `dropped` names a `then` that is cancelled or only in memory, for the list of discarded work.
     """
 
     KIND: ClassVar[str] = "cs.call"
@@ -117,7 +115,13 @@ class Continuation(StoredRecord):
     moving_id: int = msgspec.field(default=0, name="entity")
     is_held: bool = False
     cancelled: Refusal | None = None
-    unstored_then: str = ""
+    dropped: str = ""
+
+    def without_then(self, error: Refusal) -> Continuation:
+        """Cancel it. Of its arguments, only the numbers stay, because its player may have been erased."""
+        numbers = {name: value for name, value in self.arguments.items() if isinstance(value, int | float)}
+        dropped = self.then if self.parked is None else ""  # failed work is listed when it is discarded
+        return replace(self, then="", arguments=numbers, parked=None, cancelled=error, dropped=dropped)
 
     def as_call(self, target: int) -> CallObject:
         """Return its `then` as a call of this object."""
@@ -133,7 +137,6 @@ class Calls:
     """Set by the feature whose objects move."""
 
     def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
-        self.late_refusals = LateRefusals(outcomes.executor)
         self.keyed_result: Signal[[PendingRequest, Return, bool]] = Signal()
         """A `then` of a request with an idempotency key has run: (request, result, whether it is parked)."""
         self.other_result: Signal[[Return]] = Signal()
@@ -191,9 +194,9 @@ class Calls:
 
     def _interrupt_held(self, oid: int, record: Continuation) -> None:
         """End what has awaited work in the former primary's memory; see `hold`."""
-        has_receiver = record.then or record.question is not None or record.cancelled is not None
-        if record.unstored_then or not has_receiver:  # 0.9.0 has not stored the name
-            lost = replace(record.as_call(record.origin), method=record.unstored_then or "then")
+        has_receiver = record.then or record.question is not None
+        if record.cancelled is None and (record.dropped or not has_receiver):  # 0.9.0 has stored no name
+            lost = replace(record.as_call(record.origin), method=record.dropped or "then")
             reason = "a restart has interrupted it, and its arguments must not be stored"
             self._executor.list_lost(lost, reason, error_of(INTERRUPTED), kind="then")
         # Later, because plugins have no time limit or crash guard while the group loads.
@@ -220,11 +223,11 @@ class Calls:
             self.cancel(oid, _missing(origin))
 
     def cancel(self, oid: int, error: Refusal) -> None:
-        """Drop the `then` of a continuation and its arguments. Its request still awaits the result."""
+        """Drop the `then` of a continuation. Its request still awaits the result."""
         record = self._objects.get(oid, Continuation)
         if record is None or not record.then:
             return
-        self._objects.put(oid, replace(record, then="", arguments={}, parked=None, cancelled=error))
+        self._objects.put(oid, record.without_then(error))
         if record.parked is not None:
             # Its result has already arrived, so no other `Return` would answer the question.
             self._executor.retries.forget(oid)
@@ -312,25 +315,13 @@ class Calls:
         if not origin and question is not None:
             neighbor = question.session
         oid = self._objects.allocate(partition_of(neighbor))
+        continuation = Continuation(
+            origin=origin, then=then, arguments=arguments, caller=caller, question=question
+        )
         if then and origin not in self._store:  # the calling handler has deleted it
-            continuation = Continuation(
-                origin=origin,
-                then="",
-                arguments={},
-                caller=caller,
-                question=question,
-                cancelled=_missing(origin),
-            )
-        else:
-            moving_id = self.moving.id_of(origin) if then else 0
-            continuation = Continuation(
-                origin=origin,
-                then=then,
-                arguments=arguments,
-                caller=caller,
-                question=question,
-                moving_id=moving_id,
-            )
+            continuation = continuation.without_then(_missing(origin))
+        elif then and (moving_id := self.moving.id_of(origin)):
+            continuation = replace(continuation, moving_id=moving_id)
         self._objects.put(oid, continuation)
         self._index(oid, continuation)
         return oid
@@ -338,7 +329,7 @@ class Calls:
     def hold(self, continuation: Continuation) -> int:
         """Store a continuation that awaits work in memory, and return the ID for `release`.
 
-        If the work is lost, the next worker passes INTERRUPTED to it, and lists its `unstored_then`.
+        If the work is lost, the next worker passes INTERRUPTED to it, and lists a `dropped` `then`.
         """
         oid = self._objects.allocate(partition_of(continuation.origin))
         self._objects.put(oid, replace(continuation, is_held=True))
@@ -386,34 +377,42 @@ class Calls:
     def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:
         """Apply the outcome of a call, and return its result to its continuation or to `question`."""
         request = question
+        if call.position:
+            self._executor.retries.leave_place((call.sender, call.target), call.position)
         if call.continuation:
             request = PendingRequest.of_call(call.continuation, call.awaited_by)
         if call.is_visit and not outcome.is_restarted:
             outcome.deferred = False  # a sweep would only count the failure of a call that it awaited
         self._outcomes.apply(outcome, call.caller, request)
         if request is None and outcome.error is not None:
-            self._report_unawaited(call, outcome.error, has_failed=outcome.failed)
+            self._report_unawaited(call, outcome, outcome.error)
 
-    def _report_unawaited(self, call: CallObject, error: ClientError, *, has_failed: bool) -> None:
+    def _report_unawaited(self, call: CallObject, outcome: Outcome, error: ClientError) -> None:
         """Tell operators about an error that no caller will see."""
-        is_reported = False
-        is_excused = call.mode in (CallMode.SERVER, CallMode.HOOK)
-        if not is_excused and not self._router.quarantined:
-            is_reported = self._outcomes.dispatcher.report_unheard(
-                call.method, call.target, call.caller, error
-            )
-        user = call.caller.user
-        is_user_gone = user and self._router.is_local(user) and user not in self._store
-        if is_user_gone:
-            call = replace(call, caller=SYSTEM_CALLER)  # the user's erasure may have passed the list already
-        had_no_effect = is_reported and not has_failed
+        is_excused = call.mode in (CallMode.SERVER, CallMode.HOOK) or self._router.quarantined
+        if not is_excused:
+            self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, error)
         # For example, it was queued behind a failing call, and its target was deleted meanwhile.
         has_waited_in_vain = bool(call.position) and error.error == "not_found"
-        if call.sensitive and has_failed:
+        if call.sensitive and outcome.failed:
             self._executor.list_lost(call, "its sensitive arguments must not stay stored", error)
-        elif had_no_effect or has_waited_in_vain:
-            # The error's text can have the name of an erased user.
-            self._executor.list_lost(call, reason_of_loss(error), ClientError(error.error, error.error))
+        elif has_waited_in_vain or not (is_excused or outcome.failed):
+            self._executor.list_refusal(call, outcome)
+
+    def list_late_refusal(self, then: CallObject, value: Any, outcome: Outcome) -> None:
+        """List a `then` that refuses although its call `has_taken_effect`, which its caller cannot see.
+
+        Its target is the ID under which its object is stored, and `value` is the call's result.
+        """
+        if outcome.is_raised and not outcome.failed and not outcome.is_skipped and then.target in self._store:
+            me = self._outcomes.dispatcher.public_id(then.target)
+            self._list_then(replace(then, target=me, arguments={RESULT: value, **then.arguments}), outcome)
+
+    def _list_then(self, then: CallObject, outcome: Outcome) -> None:
+        method = self._outcomes.dispatcher.plugins.called(then.method)
+        # A part loses nothing this way, and a game could not change it.
+        if method is None or not method.comes_with_server:
+            self._executor.list_refusal(then, outcome, _Then.KIND)
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
         """Apply the effects of a step of a call, and return its result unless the step has deferred it."""
@@ -476,13 +475,18 @@ class Calls:
                 return  # the executor keeps it for a later attempt
         elif continuation.cancelled is not None:
             outcome = Outcome(error=error_of(continuation.cancelled))
+            if continuation.dropped and question is None:
+                lost = continuation.as_call(continuation.moving_id or continuation.origin)
+                self._list_then(
+                    replace(lost, method=continuation.dropped), Outcome(error=error_of(result.error))
+                )
         else:
             outcome = Outcome(result=result.value, error=error_of(result.error))
         self._delete(work.key, continuation)
         if question is not None and question.has_key:
             self.keyed_result.emit(question, result, False)
         elif outcome.is_raised and has_taken_effect(result):
-            self.late_refusals.check(continuation.as_call(continuation.origin), result.value, outcome)
+            self.list_late_refusal(continuation.as_call(continuation.origin), result.value, outcome)
         self._outcomes.apply(outcome, caller, question)
 
     def _follow(self, continuation: Continuation, result: Return) -> None:
@@ -568,6 +572,10 @@ class _Then(Work):
     @property
     def size(self) -> int:
         return len(pack_record(replace(self.continuation, parked=None))) + len(pack_record(self.result))
+
+    @property
+    def is_awaited(self) -> bool:
+        return self.continuation.question is not None
 
     def plain_arguments(self) -> Fields:
         if self.result.value is None:

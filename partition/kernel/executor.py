@@ -5,7 +5,7 @@ It receives a final outcome to apply, or None if the executor has *kept* the wor
 *resumes* kept work through `again`, so that its caller builds a new invocation and calls `execute` once more.
 
     execute ─┬─ a request finds timers due ─▶ WAITING in `timer_order`, until they have run
-             ├─ an earlier call is being retried ─▶ QUEUED in `retries`, until that call has left the queue
+             ├─ an earlier call has failed ─▶ QUEUED in `retries`, until that call has left the queue
              └─ attempt ─┬─ committed or refused ─▶ final outcome
                          ├─ must borrow ──────────▶ an outcome that restarts it as a transaction
                          ├─ object is lent ───────▶ WAITING in `loans`, until the object returns
@@ -19,11 +19,11 @@ has an `error` fails without running its handler, and then takes the same path.
 
 Invariants:
 
-* Stored work ends in one visible way. It commits, the game refuses it, its error reaches whatever awaits it,
-  or it is parked. Work that has to be discarded stays listed for operators.
+* Stored work ends in one visible way. It commits, its error reaches whatever awaits it, or it is parked. Work
+  that has to be discarded stays listed for operators, and so does an unexpected refusal that nobody receives.
 * An attempt that is blocked or fails has been rolled back, so repeating it applies nothing twice.
-* A call that is being retried is not overtaken by its sender's later calls to the same target, within the
-  limits in `call_order`. A parked call is.
+* A call that is retried or parked is not overtaken by its sender's later calls to the same target, nor a
+  room's hook by later ones about the same member; see `call_order`.
 """
 
 from __future__ import annotations
@@ -42,17 +42,18 @@ from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.handlers.arguments import REFUSAL_OK, RESULT
 from partition.kernel.handlers.blocked import DataMissing, MustBorrow, TimersDue
 from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.payments import PaymentDiffers, owed_step
-from partition.kernel.handlers.policies import OnFailure, WhenBlocked
+from partition.kernel.handlers.policies import AVATAR_LEAVE, ERASURE, OnFailure, WhenBlocked
 from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.waiting.backlog import ENTRY_BYTES
 from partition.kernel.waiting.circuit_breaker import CircuitBreaker
-from partition.kernel.waiting.discarded import DiscardedWork
+from partition.kernel.waiting.discarded import DiscardedWork, reason_of_loss
 from partition.kernel.waiting.loans import Loans
 from partition.kernel.waiting.postponed import Delay, Postponed
 from partition.kernel.waiting.retries import Entry, Retries, owner_of, position_of
@@ -60,9 +61,24 @@ from partition.kernel.waiting.shown_arguments import format_arguments
 from partition.kernel.waiting.timer_order import TimerOrder
 from partition.kernel.waiting.verdicts import RETRY_S, Cause, Verdict, cause_of, decide
 from partition.kernel.waiting.work import Failure, StoredOperation, Waiter, Waiters, Work
-from partition.messages.operations import BacklogFull, Borrow, CallObject, Operation, Refusal, Return
+from partition.messages.callers import SYSTEM_CALLER
+from partition.messages.operations import (
+    BacklogFull,
+    Borrow,
+    CallObject,
+    Operation,
+    Refusal,
+    Return,
+    RoomHook,
+)
 from partition.messages.payments import OwedStep
-from partition.messages.receivers import call_of, with_failures, with_position, without_continuation
+from partition.messages.receivers import (
+    call_of,
+    ordered_of,
+    with_failures,
+    with_position,
+    without_continuation,
+)
 from partition.messages.reruns import Rerun
 from partition.objects.transaction import Blocked, ObjectLent
 
@@ -163,6 +179,7 @@ class Executor:
             is_kept = self._fail(invocation, outcome, again)
         else:
             is_kept = False
+            self._list_if_unheard(invocation, outcome, again)
         invocation.error = error
         return None if is_kept else outcome
 
@@ -206,13 +223,8 @@ class Executor:
         sends most of them straight to the retries, which are paced.
         """
         error = self._breaker.refusal(invocation, self._turn.world_time)
-        if (resumed := self.retries.resumed) is None:
-            is_first = not getattr(again, "failures", 0)
-        else:
-            # A queued call has not run yet either. Its queue normally stops at each timeout, which is pacing
-            # enough. The calls of a failing method leave the queue, however, and each would start the next.
-            is_failing = self._order.is_failing(invocation.method.name, self._turn.world_time)
-            is_first = resumed.failure.is_queued and is_failing
+        # A queued call has not run yet either, but its queue stops at each timeout, which is pacing enough.
+        is_first = self.retries.resumed is None and not getattr(again, "failures", 0)
         if is_first and invocation.policy.retries and invocation.arguments is not None:
             invocation.error = invocation.error or error
 
@@ -264,8 +276,12 @@ class Executor:
         if rule is WhenBlocked.DEFER and self.loans.queued(obstacle.oid) >= DEFERRED_HANDLERS:
             return False
         # The position records that this call came before those that its sender makes while it waits.
-        if (call := call_of(again)) is not None and call.sender:
+        if ordered_of(again) is not None:
             again = self._positioned(again, invocation.partition)
+        # Later calls wait for a lent target as well, but would pass any other obstacle.
+        if invocation.me and obstacle.oid != invocation.me and (ordered := ordered_of(again)):
+            pair = ordered.sender, self.dispatcher.public_id(invocation.me)
+            self.retries.keep_place(pair, ordered.position)
         self.wait(obstacle, again, invocation.partition, is_awaited=rule is WhenBlocked.HOLD)
         return True
 
@@ -371,34 +387,46 @@ class Executor:
     # --- the order of calls ---
 
     def queue(self, invocation: Invocation, again: Again) -> bool:
-        """Queue a call behind an earlier one that is being retried, and return whether it has to wait.
+        """Queue a call or hook behind an earlier one that has failed, and return whether it waits.
 
-        A handler sends `price=1` and then `price=100`, and the first call times out. If the second ran now,
-        the retry would overwrite it.
+        A handler sends `price=1` and then `price=100`, and the first call fails. If the second ran now, the
+        retry would overwrite it. One that cannot wait therefore gets an `error`, with which it fails.
         """
-        call = call_of(again)
-        if call is None or not call.sender or invocation.error is not None:
+        ordered = ordered_of(again)
+        me = invocation.me
+        if ordered is None or me is None:
             return False
-        partition = partition_of(invocation.me or 0)
+        partition = partition_of(me)
+        pair = ordered.sender, self.dispatcher.public_id(me)
+        self.retries.leave_place(pair, ordered.position)
         # A call without a position has just arrived, and is behind all others.
-        position = _position_in(partition, call) or inf
-        if not self._order.must_wait((call.sender, call.target), position):
+        position = _position_in(partition, ordered) or inf
+        if invocation.error is not None or not self._order.must_wait(pair, position):
             return False
         again = self._positioned(again, partition)
-        failure = self._failure(invocation, again, NOT_RUN)
-        return self._keep(self._unstored(again, partition, None), failure, is_new=True)
+        failure = replace(self._failure(invocation, again, NOT_RUN), is_stalled=self.retries.is_stalled(pair))
+        may_wait = not (failure.is_urgent and failure.is_stalled)
+        if not may_wait and invocation.method.comes_with_server:
+            return False  # a game's parked call must not keep a player from logging in, for example
+        if may_wait and self._keep(self._unstored(again, partition, None), failure, is_new=True):
+            return True
+        reason = f"{invocation.method.name} must wait for an earlier call that has failed; try again later"
+        invocation.error = ClientError("refused", reason, code="backlog")
+        return False
 
     def _positioned(self, again: Again, partition: int) -> Again:
-        """Give a call its position, unless it has waited here before."""
-        call = call_of(again)
-        if isinstance(again, Work) or call is None or _position_in(partition, call):
+        """Give a call or hook its position, unless it has waited here before."""
+        ordered = ordered_of(again) or call_of(again)
+        if isinstance(again, Work) or ordered is None or _position_in(partition, ordered):
             return again
         return with_position(again, self._objects.allocate(partition))
 
     def object_moved(self, oid: int) -> None:
-        """Send the retried and queued calls after their target, where later calls would overtake them."""
+        """Send the failed and queued calls after their target, where later calls would overtake them."""
         entries = [entry for entry in self.retries.of_target(oid) if entry.failure.is_ordered]
         for entry in sorted(entries, key=position_of):
+            if entry.work.needs_operator(entry.failure):
+                continue  # it would run on its arrival
             self.retries.forget(entry.work.key)
             self._waiters.resend(entry.work.key, entry.failures)
 
@@ -423,27 +451,27 @@ class Executor:
         verdict = decide(_on_failure(invocation, error), cause, count, client_waits=client_waits)
 
         if verdict is not Verdict.RETRY and cause is not Cause.BUG:
-            # It has used up its retries, so the method now counts as failing; see `call_order`.
-            self._order.failed_at[name] = self._turn.world_time
+            self.retries.failed_at[name] = self._turn.world_time
         self._pace(invocation, error, is_repeated=not is_new)
         if verdict is Verdict.REPLY:
             return False
 
         is_parked = verdict is Verdict.PARK
         is_unreported = is_new and not error.incident and not isinstance(again, Work)
-        if is_parked and is_unreported and owed_step(invocation, error) is None:
-            # The handler has not begun, for example because a reload has removed its method. No incident has
-            # told the operator yet.
-            self.dispatcher.report(f"{name} is parked: {_reason(error)}")
         if is_parked:
             again = self._detach_from_sweep(again, error)
         again = self._positioned(again, invocation.partition)
         failure = self._failure(invocation, again, error, count, is_parked=is_parked)
-        if resumed and resumed.failures and not resumed.failure.sender:
-            # The call has left its queue, and later ones may have run. It must not block the queue again.
+        if is_parked and call is not None and invocation.method.comes_with_server:
+            # A part's shard sends for many players, who must not all wait. Its calls carry their own order;
+            # see `connserver.parts.ordering`.
             failure = replace(failure, sender=0)
         work = self._unstored(again, invocation.partition, resumed)
         is_kept = self._keep(work, failure, is_new=is_new)
+        if is_kept and is_parked and is_unreported and failure.payment is None:
+            # The handler has not begun, for example because a reload has removed its method. No incident has
+            # told the operator yet.
+            self.dispatcher.report(f"{name} is parked: {_reason(error)}")
         if is_kept:
             return True
         self._record_loss(work, failure, "too much work is parked already; see `cs-cluster parked list`")
@@ -482,6 +510,7 @@ class Executor:
         caller = invocation.caller
         me = invocation.me
         call = call_of(again)
+        ordered = ordered_of(again) or call
         return Failure(
             method=invocation.method.name,
             target=self.dispatcher.public_id(me) if me else 0,
@@ -491,10 +520,11 @@ class Executor:
             count=count,
             is_parked=is_parked,
             borrowed=tuple(invocation.borrowed or ()),
-            sender=call.sender if call else 0,
-            position=call.position if call else 0,
+            sender=ordered.sender if ordered else 0,
+            position=ordered.position if ordered else 0,
             is_visit=call is not None and call.is_visit,
             payment=owed_step(invocation, error),
+            is_urgent=call is not None and _is_urgent(call),
         )
 
     def _unstored(self, again: Again, partition: int, resumed: Entry | None) -> Work:
@@ -556,7 +586,47 @@ class Executor:
             count=0,
             is_parked=False,
         )
-        self.discarded.add(failure, reason, call.plain_arguments, kind)
+        self.discarded.add(failure, reason, call.plain_arguments, kind, caller.player_tag)
+
+    def list_refusal(self, call: CallObject, outcome: Outcome, kind: str = "call") -> None:
+        """List work that has ended with an error, unless the game expects its refusal."""
+        error = outcome.error
+        if error is None or outcome.is_listed:
+            return
+        if error.error == "refused" and call.arguments.get(REFUSAL_OK):
+            return
+        outcome.is_listed = True
+        user = call.caller.user
+        is_user_gone = user and self._router.is_local(user) and user not in self.dispatcher.store
+        if is_user_gone:
+            call = replace(call, caller=SYSTEM_CALLER)  # the user's erasure may have passed the list already
+        # Without the error's text, which the game may have made of a player's data.
+        reason = scrub(reason_of_loss(error))
+        self.list_lost(call, reason, ClientError(error.error, reason), kind=kind)
+
+    def _list_if_unheard(self, invocation: Invocation, outcome: Outcome, again: Again) -> None:
+        """List stored work that a refusal has rolled back, unless a caller receives that."""
+        policy = invocation.policy
+        is_unawaited = policy.on_failure is OnFailure.PARK or policy in (AVATAR_LEAVE, ERASURE)
+        if not is_unawaited or not outcome.is_raised or outcome.failed:
+            return
+        if isinstance(again, Work) and again.is_awaited:
+            return
+        me = invocation.me
+        if me and me not in self.dispatcher.store and not invocation.named:
+            return  # only its caller knows whether the target may be missing
+        arguments = invocation.arguments or {}
+        if invocation.result is not None and invocation.result.value is not None:
+            arguments = {RESULT: invocation.result.value, **arguments}
+        lost = CallObject(
+            target=self.dispatcher.public_id(me) if me else 0,
+            method=invocation.method.name,
+            arguments=arguments,
+            caller=invocation.caller,
+            continuation=0,
+            sensitive=again.sensitive if isinstance(again, Work) else (),
+        )
+        self.list_refusal(lost, outcome, again.KIND if isinstance(again, Work) else "call")
 
     def object_deleted(self, oid: int) -> None:
         """Discard the failed work on an object, which must not run on a successor with the same name."""
@@ -632,7 +702,14 @@ class Executor:
         assert len(parked) == self.retries.parked and all(oid in self._objects for oid in parked)
 
 
-def _position_in(partition: int, call: CallObject) -> int:
+def _is_urgent(call: CallObject) -> bool:
+    """Whether a client or a replay of the ledger waits for a call, or its arguments must not stay stored."""
+    payment = call.caller.payment
+    is_replayed = payment is not None and payment.expected is not None
+    return call.client_waits or is_replayed or bool(call.sensitive)
+
+
+def _position_in(partition: int, call: CallObject | RoomHook) -> int:
     """Positions are object IDs, which ascend only within a partition."""
     return call.position if partition_of(call.position) == partition else 0
 

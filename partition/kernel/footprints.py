@@ -55,6 +55,11 @@ def has_committed(result: Return) -> bool:
     return not result.unchanged
 
 
+def has_taken_effect(result: Return) -> bool:
+    """Whether a call has succeeded with changes, which a refusal by its `then` leaves in place."""
+    return has_committed(result) and not result.is_partial
+
+
 def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:
     kind = kinds.of_image(after)
     defaults = kind.defaults() if kind is not None else {}

@@ -117,11 +117,17 @@ def call_of(operation: object) -> op.CallObject | None:
     return operation if isinstance(operation, op.CallObject) else None
 
 
+def ordered_of(operation: object) -> op.CallObject | op.RoomHook | None:
+    """Return the call or hook of an operation, if it keeps its order among those of its sender."""
+    ordered = operation if isinstance(operation, op.RoomHook) else call_of(operation)
+    return ordered if ordered is not None and ordered.sender else None
+
+
 def with_position(operation: op.Operation, position: int) -> op.Operation:
-    """Set the position of the `call_of` an operation."""
+    """Set the position of the `call_of` an operation, or of a hook."""
     if isinstance(operation, op.Borrow | world.CallEntity):
         return replace(operation, call=replace(operation.call, position=position))
-    assert isinstance(operation, op.CallObject)
+    assert isinstance(operation, op.CallObject | op.RoomHook)
     return replace(operation, position=position)
 
 

@@ -30,7 +30,7 @@ class Rerun(Row):
     """Makes a call a transaction that borrows `chunks`, for a handler that has raised MustBorrow.
 
     `may_fail`: it is dropped or refused if their group is down. `result`: if it is a `then`, the fields of
-    its `Result`. `is_late`: that call has taken effect; see `late_refusals`.
+    its `Result`. `is_late`: that call has taken effect; see `Calls.list_late_refusal`.
     """
 
     chunks: Chunks

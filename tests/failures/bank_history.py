@@ -148,7 +148,9 @@ class History:
                     f"error: {order}"
                 )
             elif "seen" not in order.result and order.result.get("error") not in self.injected_errors:
-                assert order.result.get("code") in ("bank.refused", "busy"), f"error: {order}"
+                behind_parked_call = ("backlog",) if self.injected_errors else ()
+                codes = ("bank.refused", "busy", *behind_parked_call)
+                assert order.result.get("code") in codes, f"error: {order}"
         _check_serial_order(succeeded, ledgers)
 
 

@@ -235,9 +235,11 @@ def test_a_late_leave_and_a_late_release_undo_nothing_newer(world: TestWorld) ->
         ann.call("logout")
     world.advance(2)
     ann = world.login("ann")
+    assert code(ann.call("chat.join", room="lobby")) == code(ann.call("chat.nick", nick="First")) == "backlog"
+    catch_up(world)
+    world.advance(2)
     ok(ann.call("chat.join", room="lobby"))
     ok(ann.call("chat.nick", nick="First"))
-    catch_up(world)
     bob = world.login("bob")
     assert code(bob.call("chat.nick", nick="First")) == "chat.nick_taken"
     assert ok(bob.call("chat.join", room="lobby"))["members"] == ["ann", "bob"]

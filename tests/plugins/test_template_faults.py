@@ -204,6 +204,7 @@ def test_a_template_recovers(template, seed, tmp_path):
     script(play)
     play.world.check()
     assert not play.world.parked
+    assert not [row for row in play.world.discarded if "refused" in row.discarded]
 
 
 def test_an_edit_of_the_health_reaches_existing_heroes(tmp_path):

@@ -52,7 +52,7 @@ const parkedRow = (parked, refresh) => {
   return {
     key: call,
     cells: [
-      job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, user || "server",
+      job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, user || "server", parked.waiting || "",
       incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
       html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
         done=${() => (job ? "The job is queued." : retried)} then=${refresh}>Retry<//>
@@ -66,7 +66,7 @@ const Parked = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
     <p>These timers, calls, hooks and jobs have failed. Fix the cause first. Except for jobs, they run again when you deploy new code.</p>
-    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "error", ""]} rows=${shown(calls).map((parked) => parkedRow(parked, refresh))} />
+    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "waiting behind it", "error", ""]} rows=${shown(calls).map((parked) => parkedRow(parked, refresh))} />
     <${More} calls=${calls} />
   </section>`;
 
@@ -89,7 +89,7 @@ const Omitted = ({ calls }) => {
 const Discarded = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="discarded">
     <h2 id="discarded">Discarded work</h2>
-    <p>This work has failed, and can no longer run. Compensate the players, and then remove it.</p>
+    <p>This work has failed or was refused, and can no longer run. Compensate the players, and then remove it.</p>
     <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${shown(calls).map((each) => discardedRow(each, refresh))} />
     <${More} calls=${calls} /><${Omitted} calls=${calls} />
   </section>`;

@@ -144,7 +144,7 @@ class Fulfillment(part.Part):
         restart_lost_timers(plugin, name, self.owners.feeds.Feed, self._advance_all)
 
     def _advance_all(self, ctx: Context, feed: Object) -> None:
-        ctx.each(self.Record, self.advance)
+        ctx.each(self.Record, self.advance, refusal_ok=True)
 
     def records(self, ctx: Context, player: str, **fields: Any) -> list[PurchaseRecord]:
         """Return a player's records with these values."""

@@ -191,7 +191,7 @@ class Purchases(part.Part):
             return result
         # Two requests with the same receipt can both pass the claim before the first one is confirmed.
         if ctx.objects.where(self.Delivery, claim=claim):
-            raise refusal("already_redeemed")
+            return Result.of(None, refusal("already_redeemed"))
         ctx.objects.create(
             self.Delivery, near=me, player=me.named, claim=claim, purchase=purchase, at=ctx.now
         )

@@ -74,10 +74,10 @@ class BackgroundWork:
         if is_storable:
             held = replace(held, then=work.then, arguments=arguments)
         elif question is None:
-            held = replace(held, unstored_then=work.then)
+            held = replace(held, dropped=work.then)
         elif work.is_later_step and not question.awaited_by and not then.is_built_in:
             # An earlier step may have taken gold, which only a `then` could give back.
-            held = replace(held, unstored_then=work.then)
+            held = replace(held, dropped=work.then)
         return self._core.calls.hold(held)
 
     def finish(

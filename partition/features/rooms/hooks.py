@@ -3,9 +3,8 @@
 A hook that has to wait or has failed is stored, and counts among its room's `transactions`, which keeps the
 room from ending. The room itself goes on.
 
-Invariant: a failed hook never runs after a later one about the same member. A late `on_leave` would otherwise
-unseat a player who has joined again. It gets a last attempt before the later hook, and is then left to
-an operator, as discarded work.
+Invariant: the hooks about one member run in order, and so do those about the room itself. Later ones queue
+behind a failed one, and its member cannot join again, because a late `on_leave` would unseat them.
 """
 
 from __future__ import annotations
@@ -22,9 +21,8 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import NoCrashGuard, quarantine_error
 from partition.kernel.handlers.invocation import Invocation, missing_method
 from partition.kernel.handlers.policies import BEST_EFFORT, STORED
-from partition.kernel.waiting.retries import Entry
 from partition.messages.callers import Caller
-from partition.messages.operations import CallObject, ReleaseRoom, RoomHook, StoredMember
+from partition.messages.operations import CallObject, ReleaseRoom, RoomHook, StoredMember, hook_sender
 from partition.objects.transaction import Blocked
 
 
@@ -44,15 +42,16 @@ class RoomHooks:
     def run(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
         """Run a hook on the room's object, if its class defines one."""
         kind = self._seats.kind_of(room)
-        is_defined = kind is not None and hook in kind.hooks
-        if is_defined and user and member is None:
+        if kind is None or hook not in kind.hooks:
+            return
+        if user and member is None:
             member = room.member(user)
-        if room.transactions and hook != "on_profile":
+        if hook != "on_profile" and self._has_queue(room, user):
             self.retry_now(room, user)
-            self.supersede(room, user)
-        if is_defined:
-            stored = None if member is None else _stored(member)
-            self._attempt(room, RoomHook(room.name, hook, user, stored), self._router.without_hooks)
+            if hook == "on_start":
+                return  # the room has yet to start, and a fix must not start it twice
+        stored = None if member is None else _stored(member)
+        self._attempt(room, RoomHook(room.name, hook, user, stored), self._router.without_hooks)
 
     def _resume(self, hook: RoomHook) -> None:
         if (room := self._rooms.get(hook.room)) is None:
@@ -94,7 +93,8 @@ class RoomHooks:
             self._rooms.write(room)
         else:
             self._outcomes.apply(outcome, caller)
-        if kind is None or is_quarantined or invocation.error is None:
+        has_succeeded = outcome is not None and invocation.error is None
+        if kind is None or is_quarantined or has_succeeded:
             return
         # A hook can declare a fallback, which `room_assembly` lists under this name.
         fallback = kind.hooks.get(f"{hook.name} failed")
@@ -103,38 +103,30 @@ class RoomHooks:
         if outcome is not None:  # the hook gets no further attempt
             self._attempt(room, RoomHook(room.name, f"{hook.name} failed", hook.user, hook.member), False)
         elif not isinstance(invocation.error, Blocked):  # the hook's next attempt includes it
-            self._outcomes.run(Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members), hook)
+            invocation = Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members)
+            self._outcomes.apply(self._executor.execute_now(invocation), caller)
 
     def retry_now(self, room: Room, user: int) -> bool:
-        """Give the failed hooks about a user their last attempt, and return whether that has cleared any.
+        """Attempt the failed hook about a user that later work would wait for. Returns whether none is left.
 
         The current event takes the blame for the attempt.
         """
-        failed = self._failed(room, user)
-        for entry in failed:
-            if self._router.without_hooks or entry.work.needs_operator(entry.failure):
-                continue
-            if entry in self._failed(room, user):  # unless the attempt before it has ended it
-                self._executor.retries.resume(entry, NoCrashGuard())
-        return len(self._failed(room, user)) < len(failed)
+        retries = self._executor.retries
+        entry = retries.entries.get(retries.order.first((hook_sender(user), room.object)))
+        if entry is None or self._router.without_hooks or entry.work.needs_operator(entry.failure):
+            return False
+        retries.resume(entry, NoCrashGuard())
+        return not self._has_queue(room, user)
 
-    def supersede(self, room: Room, user: int) -> None:
-        """Discard the failed hooks about a user."""
-        for entry in self._failed(room, user):
-            self._executor.discard(entry, f"a later event in {room.name} has superseded it")
+    def _has_queue(self, room: Room, user: int) -> bool:
+        return (hook_sender(user), room.object) in self._executor.retries.order.queues
 
-    def _failed(self, room: Room, user: int) -> list[Entry]:
-        kind = self._seats.kind_of(room)
-        names = {method.name for method in kind.hooks.values()} if kind is not None else set()
-        entries = self._executor.retries.of_target(room.object)
-        return [entry for entry in entries if entry.failure.user == user and entry.failure.method in names]
-
-    def free_name(self, room: Room) -> bool:
-        """Discard the parked work that keeps an empty room from ending. Returns whether there was any."""
-        parked = [each for each in self._executor.retries.of_target(room.object) if each.failure.is_parked]
-        for entry in parked:
-            self._executor.discard(entry, f"a new room needs the name {room.name}")
-        return bool(parked)
+    def refusal(self, room: Room, user: int) -> ClientError | None:
+        """Refuse a join that would overtake the hooks of the user's former membership."""
+        if not self._has_queue(room, user):
+            return None
+        reason = f"the game has yet to finish your earlier visit to {room.name}; try again later"
+        return ClientError("refused", reason, code="backlog")
 
 
 def _caller_of(hook: RoomHook) -> Caller:

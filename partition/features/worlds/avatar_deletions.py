@@ -24,6 +24,7 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers.effects import DeleteAvatar
 from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
+from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, Refusal, Return
@@ -113,6 +114,8 @@ class AvatarDeletions:
         if result.error is None or not exists:
             self._finish(oid, record)
         elif result.error.error == "refused" and not record.skips_hook:
+            refusal = Refusal("refused", reason_of_loss(result.error))
+            self._outcomes.executor.discarded.add(self._failure(record, refusal), refusal.reason, {})
             self.send(oid, replace(record, skips_hook=True))
         elif record.skips_hook and record.world not in self._outcomes.plugins.worlds:
             self._finish(oid, record)  # an operator has given up, and no code can remove it

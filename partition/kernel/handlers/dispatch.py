@@ -159,19 +159,18 @@ class BaseDispatcher(ABC):
 
     # --- incidents ---
 
-    def report_unheard(self, method: str, me: int, caller: Caller, error: ClientError) -> bool:
+    def report_unheard(self, method: str, me: int, caller: Caller, error: ClientError) -> None:
         """Report why a call without `then` did not run, for example because its object was deleted.
 
         A refusal by the called plugin is normal game logic, and a failure is already an incident, so neither
-        is reported. Returns whether this error was.
+        is reported.
         """
         is_bad_name = error.code == InvalidName.CODE or me == NOBODY
         if error.error == "refused" or error.incident is not None or is_bad_name:
-            return False
+            return
         user = f", for user {caller.name}" if caller.name else ""
         what = f"a call of {method} at {format_oid(me)}{user} had no effect: {error.reason}"
         self._incidents.report_unheard(f"{what}\nThe caller has no `then` that could receive the error.")
-        return True
 
     def report(self, text: str) -> None:
         """Report a problem with a plugin as an incident that no caller receives."""

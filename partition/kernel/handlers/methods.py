@@ -66,6 +66,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
         """Whether its code comes with the server, as that of the built-in parts does."""
         return is_server_code(self.function)
 
+    @property
+    def comes_with_server(self) -> bool:
+        """Whether it `is_built_in`, or is a method that a game's class inherits from a built-in one."""
+        return is_server_code(self.unbound or self.function)
+
     def describe(self) -> Message:
         """Name, plugin, arguments and rate, for the built-in `methods`."""
         described: Message = {

@@ -1,25 +1,25 @@
-"""Keeps the calls from one sender to one target in order while one of them is retried. Pure.
+"""Keeps the calls from one sender to one target in order while one of them is retried or parked. Pure.
 
 A call gets a *position* when it first has to wait at its target, and does not run while a call with the same
-sender and target and a lower position is retried or queued. That cannot deadlock: the first call waits only
-for its backoff, and the others hold no loans.
+sender and target and a lower position is retried, parked or queued. That cannot deadlock: the first call
+waits only for its backoff, new code or an operator, and the others hold no loans. A room's hooks about one
+member form a queue of the same kind.
 
-A series of endless loops would stall a queue for good, and one player could so stall a room's calls for all
-others. A method is therefore *failing* for a while after a call has used up its retries, and its failed calls
-then leave any queue that is older than MAX_STALL_S.
+A queue whose first call is parked is *stalled*. An *urgent* call, such as one that a client awaits, fails
+instead of waiting in it.
+
+A call that is stored elsewhere *keeps its place* in memory: one that waits for another object than its
+target, and a failed transaction while it collects its objects again. Its ID in the queue is AWAY.
 """
 
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from math import inf
 from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-FAILING_S: Final = 60.0
-MAX_STALL_S: Final = 5.0
-"""Long enough for all retries of one call."""
+AWAY: Final = 0
 
 Pair: TypeAlias = tuple[int, int]
 """A sender and a target."""
@@ -28,31 +28,33 @@ Pair: TypeAlias = tuple[int, int]
 class _Queue(Struct):
     """The position and the ID of each stored call. The heap can also have calls that are gone."""
 
-    since: float
     calls: set[tuple[int, int]] = set()
     heap: list[tuple[int, int]] = []
+    urgent: dict[int, None] = {}
+    """The IDs of the urgent calls, as an ordered set."""
 
 
 class CallOrder:
-    """Indexes the calls that are retried or queued."""
+    """Indexes the calls that are retried, parked or queued."""
 
     def __init__(self) -> None:
         self.queues: dict[Pair, _Queue] = {}
-        self.failed_at: dict[str, float] = {}
-        """By method, when a call last used up its retries."""
 
-    def add(self, pair: Pair, position: int, record: int, now: float) -> None:
+    def add(self, pair: Pair, position: int, record: int, *, is_urgent: bool) -> None:
         """Index a stored call."""
         if pair not in self.queues:
-            self.queues[pair] = _Queue(now)
+            self.queues[pair] = _Queue()
         queue = self.queues[pair]
         queue.calls.add((position, record))
         heappush(queue.heap, (position, record))
+        if is_urgent:
+            queue.urgent[record] = None
 
     def remove(self, pair: Pair, position: int, record: int) -> None:
         """Undo `add`."""
         queue = self.queues[pair]
         queue.calls.remove((position, record))
+        queue.urgent.pop(record, None)
         while queue.heap and queue.heap[0] not in queue.calls:
             heappop(queue.heap)
         if not queue.calls:
@@ -66,11 +68,3 @@ class CallOrder:
     def must_wait(self, pair: Pair, position: float) -> bool:
         """Whether an earlier call has to run first."""
         return pair in self.queues and self.queues[pair].heap[0][0] < position
-
-    def is_failing(self, method: str, now: float) -> bool:
-        """Whether a call of this method has recently used up its retries."""
-        return now < self.failed_at.get(method, -inf) + FAILING_S
-
-    def must_yield(self, pair: Pair, method: str, now: float) -> bool:
-        """Whether a failed call of this method has to leave its queue."""
-        return self.is_failing(method, now) and now > self.queues[pair].since + MAX_STALL_S

@@ -15,12 +15,14 @@ from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.kernel.waiting.shown_arguments import format_arguments
 from partition.kernel.waiting.work import Failure
+from partition.messages.operations import Refusal
 
 
 class Discarded(StoredRecord):
     """Work of this `kind` that was given up `at` a Unix time.
 
     `omitted`: how many records of its method it has displaced, including those that they had displaced.
+    `origin`: the `player_tag` of its cause, which even a timer has.
     """
 
     KIND: ClassVar[str] = "cs.discarded"
@@ -31,12 +33,20 @@ class Discarded(StoredRecord):
     at: float
     shown_arguments: str = ""
     omitted: int = 0
+    origin: int = 0
+
+    @property
+    def source(self) -> int:
+        """Whose share of the list it uses."""
+        return self.failure.user or self.origin or self.failure.target
 
 
-def reason_of_loss(error: ClientError) -> str:
+def reason_of_loss(error: ClientError | Refusal) -> str:
     """Say why work is listed whose error nobody has received."""
     if error.error == "not_found":
         return "an object that it needs is gone"
+    if error.error == "refused":
+        return f"it refused with {error.code!r:.80}"
     return f"it ended with `{error.error}`, and nothing awaited it"
 
 
@@ -48,7 +58,7 @@ class DiscardedWork:
         self._dispatcher = dispatcher
         self._partition = partition
         self._by_method: dict[str, dict[int, int]] = {}
-        """The user of each record, the oldest first."""
+        """The `source` of each record, the oldest first."""
 
     def __len__(self) -> int:
         return sum(map(len, self._by_method.values()))
@@ -56,45 +66,49 @@ class DiscardedWork:
     def load(self) -> None:
         """Index the records."""
         for oid, record in self._objects.all(Discarded):
-            self._by_method.setdefault(record.failure.method, {})[oid] = record.failure.user
+            self._by_method.setdefault(record.failure.method, {})[oid] = record.source
 
-    def add(self, failure: Failure, reason: str, arguments: Mapping[str, Any], kind: str = "call") -> None:
+    def add(
+        self, failure: Failure, reason: str, arguments: Mapping[str, Any], kind: str = "call", origin: int = 0
+    ) -> None:
         """List work, without reporting an incident."""
-        users = self._by_method.setdefault(failure.method, {})
-        omitted = self._displace(users) if len(users) >= DISCARDED_PER_METHOD else 0
         shown = format_arguments(self._dispatcher.plugins, failure.method, arguments)
-        oid = self._objects.allocate(self._partition)
         now = self._objects.turn.now
         record = Discarded(
-            kind=kind, failure=failure, reason=reason, at=now, shown_arguments=shown, omitted=omitted
+            kind=kind, failure=failure, reason=reason, at=now, shown_arguments=shown, origin=origin
         )
+        oid = self._objects.allocate(self._partition)
+        sources = self._by_method.setdefault(failure.method, {})
+        sources[oid] = record.source
+        if len(sources) > DISCARDED_PER_METHOD:
+            record = replace(record, omitted=self._displace(sources))
         self._objects.put(oid, record)
-        users[oid] = failure.user
 
-    def _displace(self, users: dict[int, int]) -> int:
+    def _displace(self, sources: dict[int, int]) -> int:
         """Delete one of these records, and return how many losses it stood for."""
-        ((flooder, _),) = Counter(users.values()).most_common(1)  # a flood must not displace other players
-        oldest = next(oid for oid, user in users.items() if user == flooder)
+        ((flooder, _),) = Counter(sources.values()).most_common(1)  # a flood must not displace other players
+        oldest = next(oid for oid, source in sources.items() if source == flooder)
         record = self._objects.get(oldest, Discarded)
         self.dismiss(oldest)
         return 1 if record is None else 1 + record.omitted
 
     def __contains__(self, oid: int) -> bool:
-        return any(oid in users for users in self._by_method.values())
+        return any(oid in sources for sources in self._by_method.values())
 
     def dismiss(self, oid: int) -> None:
         """Delete a record."""
         self._objects.delete(oid, Discarded.KIND)
-        for users in self._by_method.values():
-            users.pop(oid, None)
+        for sources in self._by_method.values():
+            sources.pop(oid, None)
 
     def erase(self, user: int) -> None:
         """Remove a user's name. The records stay, because another player may be owed something."""
-        for users in self._by_method.values():
-            for oid in [oid for oid, each in users.items() if each == user]:
+        for sources in self._by_method.values():
+            for oid in [oid for oid, source in sources.items() if source == user]:
                 if (record := self._objects.get(oid, Discarded)) is not None:
-                    self._objects.put(oid, replace(record, failure=replace(record.failure, user=0, name="")))
-                users[oid] = 0
+                    failure = replace(record.failure, user=0, name="")
+                    self._objects.put(oid, replace(record, failure=failure, origin=0))
+                sources[oid] = 0
 
     def describe(self, above: int = -1) -> Iterator[ParkedCall]:
         """Yield the records with higher IDs than `above`, in order."""

@@ -27,12 +27,15 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.signals import Signal
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.waiting.backlog import ENTRY_BYTES, Backlog
-from partition.kernel.waiting.call_order import CallOrder, Pair
+from partition.kernel.waiting.call_order import AWAY, CallOrder, Pair
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.operations import Refusal
 from partition.messages.payments import OwedStep
 
 TIMEOUT_PAUSE_S: Final = 1.0
+FAILING_S: Final = 60.0
+KEPT_PLACE_S: Final = 30.0
+"""A transaction can end in another group, which would not give up its place."""
 MAX_STALE_ENTRIES: Final = 1_024
 
 position_of: Final = attrgetter("failure.position")
@@ -52,7 +55,7 @@ class Entry(Struct, eq=False):
 
 def owner_of(work: Work, failure: Failure) -> int:
     """Return for whom work counts in the backlog."""
-    if failure.is_queued:
+    if failure.is_queued and not failure.is_stalled:
         return ~failure.user  # a separate allowance; see `Backlog`
     return work.owner or failure.user
 
@@ -69,11 +72,15 @@ class Retries:
         self.parked_visit_bytes: Counter[str] = Counter()
         self.backlog = Backlog()
         self.order = CallOrder()
+        self.failed_at: dict[str, float] = {}
+        """By method, when its work last used up its retries."""
         self.entries: dict[Hashable, Entry] = {}
         self.resumed: Entry | None = None
         """The entry whose work is running."""
         self.payment_abandoned: Signal[[OwedStep]] = Signal()
         self._turn = turn
+        self._places: dict[tuple[Pair, int], float] = {}
+        """By queue and position, when each kept place expires; the oldest first."""
         self._by_target: dict[int, dict[Hashable, Entry]] = {}
         self._delayed: list[tuple[float, int, Entry]] = []
         """A heap of (world time, serial, entry). The serial keeps entries with equal times in order."""
@@ -101,7 +108,7 @@ class Retries:
         elif delay_s < inf:
             self._schedule(entry, self._turn.world_time + delay_s)
         if failure.is_ordered:
-            self.order.add(failure.pair, failure.position, work.key, self._turn.world_time)
+            self.order.add(failure.pair, failure.position, work.key, is_urgent=failure.is_urgent)
             self._advance(failure.pair)
 
     def _schedule(self, entry: Entry, due: float) -> None:
@@ -112,18 +119,43 @@ class Retries:
             self._delayed = sorted(item for item in self._delayed if self._is_current(item[2]))
 
     def _must_wait(self, call: Failure) -> bool:
+        if call.is_urgent and self.is_stalled(call.pair):
+            return False  # it resumes only to fail
         return call.is_ordered and self.order.must_wait(call.pair, call.position)
 
     def _advance(self, pair: Pair) -> None:
-        """Schedule the first call of a queue if it is due, after removing those that have to yield."""
-        while entry := self.entries.get(self.order.first(pair)):
-            if entry.is_behind:
-                self._schedule(entry, -inf)
-            call = entry.failure
-            if call.is_queued or not self.order.must_yield(pair, call.method, self._turn.world_time):
-                return
-            self.order.remove(pair, call.position, entry.work.key)
-            entry.failure = replace(call, sender=0)
+        """Schedule the first call of a queue if it is due, or the urgent calls if it is parked."""
+        first = self.entries.get(self.order.first(pair))
+        if first is None:
+            return
+        if first.is_behind:
+            self._schedule(first, -inf)
+        elif first.failure.is_parked:
+            for key in self.order.queues[pair].urgent:
+                if self.entries[key].is_behind:
+                    self._schedule(self.entries[key], -inf)
+
+    def keep_place(self, pair: Pair, position: int) -> None:
+        """Make later calls wait for one that has no entry, until `leave_place`."""
+        if (pair, position) not in self._places:
+            self._places[pair, position] = expiry = self._turn.world_time + KEPT_PLACE_S
+            self.order.add(pair, position, AWAY, is_urgent=False)
+            self.due = min(self.due, expiry)
+
+    def leave_place(self, pair: Pair, position: int) -> None:
+        """Undo `keep_place`, if the call has kept one."""
+        if self._places.pop((pair, position), None) is not None:
+            self.order.remove(pair, position, AWAY)
+            self._advance(pair)
+
+    def is_stalled(self, pair: Pair) -> bool:
+        """Whether the first call of a queue is parked."""
+        first = self.entries.get(self.order.first(pair))
+        return first is not None and first.failure.is_parked
+
+    def is_failing(self, method: str) -> bool:
+        """Whether work of this method has recently used up its retries."""
+        return self._turn.world_time < self.failed_at.get(method, -inf) + FAILING_S
 
     def _is_current(self, entry: Entry) -> bool:
         return self.entries.get(entry.work.key) is entry
@@ -178,7 +210,7 @@ class Retries:
         self._delayed = []
         self._held_by_pause = {}
         self._paused_until = {}
-        self.order.failed_at.clear()
+        self.failed_at.clear()
         entries = self.entries.values()
         calls = iter(sorted((each for each in entries if each.failure.position), key=position_of))
         for entry in entries:
@@ -191,21 +223,23 @@ class Retries:
     def pause(self, method: str) -> None:
         """Delay the retries of a method, because one of them has exceeded the time limit."""
         self._paused_until[method] = self._turn.world_time + TIMEOUT_PAUSE_S
-        if self.order.is_failing(method, self._turn.world_time):
-            for pair in list(self.order.queues):
-                self._advance(pair)
 
     def resume_next(self, guard: CrashGuard) -> None:
         """Resume the work that has been due the longest, unless its method is paused."""
+        if self._next_expiry() <= self._turn.world_time:
+            self.leave_place(*next(iter(self._places)))
         entry = self._take_due(self._turn.world_time)
         if entry is not None and self._is_current(entry):
             entry.is_behind = self._must_wait(entry.failure)
             if not entry.is_behind:
                 self.resume(entry, guard)
         pauses = (self._paused_until.get(method, -inf) for method in self._held_by_pause)
-        self.due = min(pauses, default=inf)
+        self.due = min([*pauses, self._next_expiry()])
         if self._delayed:
             self.due = min(self.due, self._delayed[0][0])
+
+    def _next_expiry(self) -> float:
+        return next(iter(self._places.values()), inf)
 
     def _take_due(self, now: float) -> Entry | None:
         """Remove and return a due entry. None if there is none, or the next one has to await a pause."""
@@ -220,7 +254,7 @@ class Retries:
         if entry.failure.is_queued or self._paused_until.get(entry.failure.method, -inf) <= now:
             return entry
         queue = self._held_by_pause.setdefault(entry.failure.method, deque())
-        if entry.failures > 1 and not self.order.is_failing(entry.failure.method, now):
+        if entry.failures > 1 and not self.is_failing(entry.failure.method):
             queue.appendleft(entry)  # so that an endless loop is recognized in seconds, however many call it
         else:
             queue.append(entry)
@@ -228,6 +262,8 @@ class Retries:
 
     def resume(self, entry: Entry, guard: CrashGuard) -> None:
         """Run failed work now."""
+        if entry.failure.is_ordered and entry.failure.borrowed:
+            self.keep_place(entry.failure.pair, entry.failure.position)
         self.forget(entry.work.key)
         outer, self.resumed = self.resumed, entry
         entry.work.resume(guard, entry.failures)
@@ -262,4 +298,7 @@ class Retries:
         for oid in sorted(oid for oid in parked if oid > above):
             work = self.entries[oid].work
             failure = self.entries[oid].failure
-            yield work.describe(failure.describe(oid, work.KIND))
+            row = failure.describe(oid, work.KIND)
+            if self.order.first(failure.pair) == oid:
+                row = replace(row, waiting=len(self.order.queues[failure.pair].calls) - 1)
+            yield work.describe(row)

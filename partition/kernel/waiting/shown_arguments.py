@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, Final
 
 from connserver.protocol.annotations import Choice, ListOf, Primitive, Record, Type
-from partition.kernel.handlers.arguments import NAME_ARGUMENT, RESULT, Signature
+from partition.kernel.handlers.arguments import NAME_ARGUMENT, REFUSAL_OK, RESULT, Signature
 from partition.kernel.handlers.methods import MethodTable
 from partition.objects.schema.masking import MASK
 
@@ -26,7 +26,7 @@ def format_arguments(plugins: MethodTable, name: str, arguments: Mapping[str, An
     types = {each.name: each.declared for each in method.signature.parameters} if method else {}
     shown = {}
     for key, value in arguments.items():
-        if key == NAME_ARGUMENT:
+        if key in (NAME_ARGUMENT, REFUSAL_OK):
             continue
         shown[key] = MASK if key in hidden else _shown(value, types.get(key))
     if method and method.signature.takes_result and RESULT in arguments:

@@ -7,8 +7,9 @@ group's other overdue timers. The order follows from the stored timers, so a new
 That cannot deadlock. A timer waits only for earlier ones of its own object, never for those of an object
 that it borrows, and nothing in a queue holds a loan.
 
-A timer *yields* its place as a call does in `call_order`: once it is parked, or when it has failed in a
-method that is failing. It also yields to a request after FAILURES_BEFORE_REQUESTS, and to anything after
+An object's timers serve all its players, and its requests wait for them. Unlike a call, a timer therefore
+*yields* its place once it is parked, or when it has failed in a method that is failing.
+It also yields to a request after FAILURES_BEFORE_REQUESTS, and to anything after
 BLOCKED_TIMER_S, unless a group is down.
 """
 
@@ -217,7 +218,7 @@ class TimerOrder:
         if (entry := self._retries.entries.get(head.oid)) is not None:
             # A hundred timers with the same bug must not each wait for the retry after the circuit breaker.
             was_put_off = entry.failure.error.error == "timeout" and entry.failure.error.incident is None
-            is_failing = self._retries.order.is_failing(entry.failure.method, self._turn.world_time)
+            is_failing = self._retries.is_failing(entry.failure.method)
             delays_player = bool(queue.requests) and entry.failure.count >= FAILURES_BEFORE_REQUESTS
             return is_failing or was_put_off or delays_player
         now = self._turn.now

@@ -31,7 +31,8 @@ OWED: Final = "it is a step of a payment, whose goods `cs-cluster ledger list` s
 class Failure(Record, omit_defaults=True):
     """The `count`th failure in a row of `method` on the object `target`, for the user with this `name`.
 
-    A call with a `count` of 0 has not run yet, but is queued. For `sender` and `position`, see `call_order`.
+    A call with a `count` of 0 has not run yet, but is queued. For `sender` and `position`, see `call_order`,
+    which also defines `is_urgent`. `is_stalled`: it has queued behind a parked call.
     For `is_visit`, see `CallObject`. `payment` is set if a replay of the ledger waits for it.
     """
 
@@ -47,6 +48,8 @@ class Failure(Record, omit_defaults=True):
     position: int = 0
     is_visit: bool = False
     payment: OwedStep | None = None
+    is_urgent: bool = False
+    is_stalled: bool = False
 
     @property
     def pair(self) -> tuple[int, int]:
@@ -56,7 +59,7 @@ class Failure(Record, omit_defaults=True):
     @property
     def is_ordered(self) -> bool:
         """Whether later calls wait for it."""
-        return bool(self.sender) and not self.is_parked
+        return bool(self.sender)
 
     @property
     def is_queued(self) -> bool:
@@ -102,6 +105,16 @@ class Work(Struct, eq=False):
     def owner(self) -> int:
         """The object for which its size counts instead of a user, or 0. Such work is always kept."""
         return 0
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a caller receives its refusal, although its failures are parked."""
+        return False
+
+    @property
+    def sensitive(self) -> tuple[str, ...]:
+        """The names of the arguments that must not be listed with its refusal."""
+        return ()
 
     def parked_for_s(self, now: float) -> float:
         """Return after how long it is tried again although it is parked."""

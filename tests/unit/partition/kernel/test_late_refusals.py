@@ -1,13 +1,10 @@
-"""A `then` that refuses after its call has taken effect is an incident."""
-
-from typing import Any
+"""A `then` that refuses after its call has taken effect is listed."""
 
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.parts import Accounts
 from connserver.testing import Client, TestWorld
-from partition.kernel.late_refusals import REPEAT_S
 
 plugin = Plugin("game", "1.0")
 
@@ -55,7 +52,7 @@ def start() -> tuple[TestWorld, Client, Client]:
 
 
 @pytest.mark.parametrize(
-    ("steps", "style", "incidents"),
+    ("steps", "style", "listed"),
     [
         ("write", "raise", 1),
         ("write", "hide", 1),
@@ -68,31 +65,17 @@ def start() -> tuple[TestWorld, Client, Client]:
         ("write refuse", "raise", 0),
     ],
 )
-def test_only_a_refusal_after_a_change_is_reported(steps: str, style: str, incidents: int) -> None:
+def test_only_a_refusal_after_a_change_is_reported(steps: str, style: str, listed: int) -> None:
     world, ann, bob = start()
     assert ann.call("game.take", to=bob.oid, steps=steps.split(), style=style)["code"] == "full"
-    assert len(world.incidents) == incidents
-    assert all("game.pocket" in text and "refused with 'full'" in text for text in world.incidents.values())
+    rows = [(row.method, row.discarded) for row in world.discarded]
+    assert rows == [("game.pocket", "it refused with 'full'")] * listed
 
 
 def test_a_change_of_a_borrowed_object_counts() -> None:
     world, ann, bob = start()
     assert ann.call("game.rob", to=bob.oid)["code"] == "full"
-    assert len(world.incidents) == 1
-
-
-def test_clients_cannot_flood_the_incidents() -> None:
-    world, ann, bob = start()
-
-    def provoke(at: float) -> int:
-        dispatcher: Any = world._cluster.groups[ann.group].dispatcher
-        dispatcher.clock = lambda: at
-        ann.call("game.take", to=bob.oid, steps=["write"])
-        return len(world.incidents)
-
-    assert [provoke(at) for at in (0, 0, REPEAT_S - 1, REPEAT_S)] == [1, 1, 1, 2]
-    world.use([plugin])
-    assert provoke(REPEAT_S) == 3
+    assert len(world.discarded) == 1
 
 
 def test_a_guest_who_leaves_causes_no_incident() -> None:
@@ -109,4 +92,5 @@ def test_a_wrong_password_causes_no_incident_although_it_is_counted() -> None:
     Accounts(game, "account")
     world = TestWorld([game])
     assert world.guest("phone").call("account.enter", name="ann", password="not the one")["code"] == "wrong"
+    assert not world.discarded
     world.check()

@@ -86,12 +86,12 @@ def test_a_bug_of_the_game_is_still_an_incident():
     assert len(world.parked) == 1
 
 
-def test_a_hook_that_a_fault_has_made_obsolete_is_no_incident():
+def test_a_failed_hook_runs_after_the_block():
     world, ann = farm()
     ann.join("barn")
     with world.faults(errors=1.0, only=Barn.on_leave) as injected:
         ann.call("room.leave", room="barn")
-        ann.join("barn")
+        assert ann.call("room.join", room="barn")["code"] == "backlog"
     assert injected and not world.parked
     world.check()
 

@@ -373,6 +373,15 @@ def test_only_a_player_who_never_returns_is_excused(way: str) -> None:
     assert game.records() == [LOST, WON]
 
 
+def test_a_forfeit_lists_no_discarded_work() -> None:
+    game = Game()
+    room = game.start()
+    for player in game.players:
+        player.call("room.leave", room=room)
+    game.world.advance(1)
+    assert not game.world.discarded
+
+
 def test_a_failing_on_back_still_counts_as_a_return() -> None:
     game = Game()
     ann, room, game.failing = game.players[0], game.start(), {"on_back"}

@@ -130,8 +130,9 @@ def test_a_new_primary_stops_the_timers_that_an_earlier_release_has_left(world, 
 @pytest.mark.parametrize("is_fixed", [False, True])
 def test_a_member_who_returns_gets_a_new_room(world, is_fixed):
     ann = play(world, "on_leave")
-    if is_fixed:
-        FAILING.clear()
+    if not is_fixed:
+        assert ann.call("room.join", room="match:1")["code"] == "backlog"
+    FAILING.clear()
     ann.join("match:1")
     assert [match["joins"] for match in world.all(Match).values()] == [1]
     ann.call("room.leave", room="match:1")

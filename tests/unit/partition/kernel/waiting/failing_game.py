@@ -135,6 +135,32 @@ class Inn(RoomObject):
         ctx.call(member.user, earn, note=LONG_NOTE)
 
 
+@plugin.room("club", members=(1, 4), late=True)
+class Club(RoomObject):
+    """Notes its hooks."""
+
+    notes: list[str] = []
+
+    def note(self, ctx: Context, hook: str, name: str = "") -> None:
+        self.notes.append(f"{hook} {name[:3]}".strip())
+        attempt(f"{hook} {name[:3]}".strip())
+
+    def on_start(self, ctx: Context) -> None:
+        self.note(ctx, "start")
+
+    def on_lost(self, ctx: Context, member: Member) -> None:
+        self.note(ctx, "lost", member.name)
+
+    def on_back(self, ctx: Context, member: Member) -> None:
+        self.note(ctx, "back", member.name)
+
+    def on_leave(self, ctx: Context, member: Member) -> None:
+        self.note(ctx, "leave", member.name)
+
+    def restart(self, ctx: Context) -> None:
+        ctx.room().start()
+
+
 @plugin.room("match", members=(1, 2), late=True)
 class Match(RoomObject):
     """Pays a member 1 gold after one second and again after three, in timers that borrow two players."""

@@ -82,8 +82,9 @@ def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game)
     game.world.advance(9)
     assert RUNS["earn"] <= 5 + 10, "five attempts of the first call, and then one in each second"
     FAULTS.clear()
-    assert game.gold_after(3) == 1 + 49
-    assert len(game.parked) == 1, "only one of the 50 calls has used up its retries"
+    assert [row.waiting for row in game.parked] == [49]
+    game.deploy_fix()
+    assert game.gold_after(1) == 1 + 50
 
 
 def test_a_player_with_a_backlog_is_refused_and_loses_nothing(game):
@@ -113,13 +114,14 @@ def test_a_backlog_refuses_neither_a_join_nor_another_failing_method(game):
 
 def test_one_method_does_not_use_up_the_allowance_of_another(game, monkeypatch):
     monkeypatch.setattr(backlog, "PARKED_BYTES_PER_USER", 5_000)
+    eve = login_in(game.world, 0, "eve")
     FAULTS["earn"] = KeyError
     FAULTS["tax"] = HandlerTimeout
-    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(20)])
+    game.do(lambda ctx, me: [ctx.call(eve.oid, earn) for _ in range(20)])
     game.do(lambda ctx, me: ctx.call(me, tax, payer=game.bob.oid))
     del FAULTS["tax"]
     assert game.gold_after(1) == 1
-    assert len(game.parked) + len(game.world.discarded) == 20
+    assert 1 + game.parked[0].waiting + len(game.world.discarded) == 20
 
 
 @pytest.mark.parametrize(("client_waits", "runs"), [(True, 2), (False, 5)])
