@@ -17,10 +17,10 @@ from partition.features.core import Core
 from partition.features.sessions.people import People
 from partition.kernel.calls import Continuation
 from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.footprints import has_taken_effect
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import stored_call
-from partition.kernel.late_refusals import has_taken_effect
 from partition.kernel.waiting.work import Work
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, Refusal, Return, error_of
@@ -125,7 +125,7 @@ class BackgroundWork:
                 continuation=0,
                 sensitive=tuple(work.call.sensitive),
             )
-            core.calls.late_refusals.check(then, result.value, outcome)
+            core.calls.list_late_refusal(then, result.value, outcome)
         core.outcomes.apply(outcome, caller, work.question)
 
     def fail_soon(self, finished: _Finished, error: Refusal) -> None:
@@ -151,6 +151,11 @@ class _Finished(Work):
     @property
     def size(self) -> int:
         return len(pack({**self.work.arguments, "result": self.result.value}))
+
+    @property
+    def sensitive(self) -> tuple[str, ...]:
+        call = self.work.call
+        return tuple(self.work.arguments if call is None else call.sensitive)
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         self.background.run_then(self)

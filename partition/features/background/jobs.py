@@ -33,14 +33,14 @@ from partition.features.background.fair_queue import FairQueue
 from partition.features.core import Core
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers.arguments import JOB_ID
-from partition.kernel.handlers.effects import Background, StartJob
+from partition.kernel.handlers.effects import Background, Outcome, StartJob
 from partition.kernel.handlers.http_results import is_body
 from partition.kernel.handlers.methods import DurableFunction
 from partition.kernel.system_objects import Fields, StoredRecord
 from partition.kernel.turn import TURN_BYTES
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import Caller
-from partition.messages.operations import Refusal, Return, error_of
+from partition.messages.operations import CallObject, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.objects.schema.masking import JOB
 
@@ -271,9 +271,17 @@ class Jobs:
             error = result.failure()
             if error is None or (error.error == "refused" and error.retry_after_ms is None):
                 self._complete(oid, job, result)
+                if error is not None and not job.continuation:
+                    self._list_refusal(job, error)
             else:
                 self._fail(oid, replace(job, starts=0), error)
         self._start_ready()
+
+    def _list_refusal(self, job: Job, error: ClientError) -> None:
+        lost = CallObject(
+            target=job.origin, method=job.function, arguments=job.arguments, caller=job.caller, continuation=0
+        )
+        self._core.executor.list_refusal(lost, Outcome(error=error), "job")
 
     def _fail(self, oid: int, job: Job, error: ClientError) -> None:
         function = self._function(job)
