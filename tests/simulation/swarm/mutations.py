@@ -14,12 +14,14 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.http import order
 from partition.features.ledger.merging import Merge
+from partition.features.rooms.hooks import RoomHooks
 from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.watches import Watches
 from partition.features.scheduling.rewrites import Rewrites
 from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
 from partition.kernel.waiting.timer_order import TimerOrder
+from partition.kernel.waiting.work import Failure
 from partition.objects.store import Store
 from partition.serving.early_outputs import _LateCommit
 from partition.versions.compatibility.pending_work import WorkScan
@@ -59,6 +61,14 @@ def _keep_known_decisions(merge: Merge, later: Any) -> None:
         _merge_decision(merge, later)
 
 
+def _let_overtake_if_parked(failure: Failure) -> bool:
+    return bool(failure.sender) and not failure.is_parked
+
+
+def _let_overtake_parked_hooks(failure: Failure) -> bool:
+    return failure.sender > 0 or _let_overtake_if_parked(failure)
+
+
 MUTATIONS = {
     "assigned_payment_repeated": Mutation((Merge, "_merge_payment", _repeat_payments), "work has run twice"),
     "backups_decision_kept": Mutation(
@@ -77,6 +87,16 @@ MUTATIONS = {
         (AvatarDeletions, "worlds_of", lambda *_: []), "does not wait for an avatar"
     ),
     "losses_not_listed": Mutation((Executor, "list_lost", lambda *_, **__: None), "lost in silence"),
+    "refusals_not_listed": Mutation((Executor, "_list_if_unheard", lambda *_: None), "lost in silence"),
+    "parked_call_overtaken": Mutation(
+        (Failure, "is_ordered", property(_let_overtake_if_parked)), "a call has overtaken another"
+    ),
+    "parked_hook_overtaken": Mutation(
+        (Failure, "is_ordered", property(_let_overtake_parked_hooks)), "on_leave has overtaken on_lost"
+    ),
+    "rejoin_passes_on_leave": Mutation(
+        (RoomHooks, "refusal", lambda *_: None), "a join has overtaken on_leave"
+    ),
     "watchers_not_checked": Mutation((Watches, "_on_change", lambda *_: None), "sees what it may not"),
     "timers_unordered": Mutation((TimerOrder, "holds", lambda *_: False), "has overtaken another"),
     "uncommitted_changes_shown": Mutation(

@@ -14,6 +14,7 @@ from tests.simulation.swarm.features.operations import Operations
 from tests.simulation.swarm.features.orders import Orders
 from tests.simulation.swarm.features.payments import Payments
 from tests.simulation.swarm.features.promises import Promises
+from tests.simulation.swarm.features.queues import Queues
 from tests.simulation.swarm.features.realm import Realm
 from tests.simulation.swarm.features.relays import Relays
 from tests.simulation.swarm.features.rooms import Rooms
@@ -34,6 +35,7 @@ FEATURES = (
     Handlers,
     Trades,
     Promises,
+    Queues,
     Payments,
     Live,
     Maintenance,

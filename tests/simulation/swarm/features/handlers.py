@@ -22,7 +22,7 @@ EXPECTED_INCIDENTS = (
     INJECTED,
     " will not run ",
     "has ended: there is no player",
-    r"swarm\.regret .* refused with",
+    r"swarm\.spurn.* had no effect: there is no ",
 )
 """Work is discarded when its object is deleted. The books show whether that has lost anything."""
 

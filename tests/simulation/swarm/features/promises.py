@@ -7,8 +7,10 @@ from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.trades import pick_holder
 from tests.simulation.swarm.stored import Fields, Stored
 
-PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".job", ".sweep")
+PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".gift", ".job", ".sweep")
 """The methods of users and of avatars that stamp `KEY.end` later."""
+MAY_BE_LISTED = ("promises.order", "promises.gift")
+"""The methods whose work may end in the list of discarded work instead, with their `dice`."""
 
 
 class Promises(Feature):
@@ -32,6 +34,10 @@ class Promises(Feature):
     def refuse_late(self, turn: Turn) -> None:
         turn.send("promises.order", to=turn.pick(self.run.players).ref)
 
+    @action(4)
+    def refuse_unheard(self, turn: Turn) -> None:
+        turn.send("promises.gift", to=turn.pick(self.run.players).ref)
+
     @action(8)
     def job(self, turn: Turn) -> None:
         turn.send(turn.pick(("promises.job", "promises.job", "promises.thread")))
@@ -41,6 +47,9 @@ class Promises(Feature):
         turn.send("promises.sweep")
 
     def check(self, stored: Stored) -> None:
+        for lost in stored.all("cs.discarded"):
+            is_expected = lost.get("shown_arguments") == "dice=-1" and "refused" in lost["reason"]
+            require(not is_expected, "an expected refusal is listed", lost)
         erased = {player.ref for player in self.run.players if player.name in self.run.erased}
         for player in self.run.players:
             for message in (request.message for request in player.asked):
@@ -55,7 +64,7 @@ class Promises(Feature):
             lost = [each.get("shown_arguments", "").split(", ") for each in stored.all("cs.discarded")]
             is_listed = any(f"dice={message['dice']}" in arguments for arguments in lost)
             require(is_listed, "promised work is lost in silence", message)
-            may_be_lost = message["msg"] == "promises.order" or message.get("to") in erased
+            may_be_lost = message["msg"] in MAY_BE_LISTED or message.get("to") in erased
             require(may_be_lost, "promised work is discarded", message)
         else:
             require(tickets[key] == ends, "work is unasked", message, tickets[key])

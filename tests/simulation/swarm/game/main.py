@@ -9,6 +9,7 @@ from . import (
     migrations,
     payments,
     promises,
+    queues,
     realm,
     relays,
     rooms,

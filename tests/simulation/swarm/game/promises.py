@@ -119,6 +119,29 @@ def regret(ctx: Context, me: Player, result: Result, dice: int, key: str) -> Non
     stamp(me, f"{key}.end")
 
 
+@plugin.method("promises.gift")
+def gift(ctx: Context, me: Player, to: Ref[Player], key: str, dice: int) -> None:
+    """Order work whose refusal nobody receives."""
+    stamp(me, key)
+    if dice % 3 == 0:
+        ctx.call(to, spurn, dice=dice)
+    elif dice % 3 == 1:
+        ctx.timer(key).set(spurn, after_s=dice % 17 / 10, dice=dice)
+    else:
+        ctx.call(me, spurn_together, other=to, dice=dice)
+    ctx.call(me, spurn, dice=-1, refusal_ok=True)
+
+
+@plugin.internal
+def spurn(ctx: Context, me: Player, dice: int) -> None:
+    raise Refused("unwanted")
+
+
+@plugin.internal
+def spurn_together(ctx: Context, me: Player, other: Player, dice: int) -> None:
+    raise Refused("unwanted")
+
+
 @plugin.method("promises.job")
 def job(ctx: Context, me: Player, key: str, dice: int) -> Reply | None:
     stamp(me, key)

@@ -68,7 +68,7 @@ class Line(TypedDict):
     mood: NotRequired[Literal["calm", "wild"]]
 
 
-@plugin.kind("diary", undo="skip")
+@plugin.kind("diary", undo="skip", reuse_names=True)
 class Diary(Object):
     """Every field counts the pages in its own way."""
 
