@@ -149,13 +149,9 @@ def test_other_stored_calls_of_the_hook_do_not_remove_the_avatar_themselves(name
 
 
 @pytest.mark.parametrize("error", [None, RuntimeError("a bug")])
-def test_a_deletion_that_0_7_0_has_stored_removes_the_avatar(error: Exception | None) -> None:
+def test_a_deletion_that_0_7_0_has_stored_removes_the_avatar_at_once(error: Exception | None) -> None:
     world, ann = start(error)
     ann.world("land").call("land.old_deletion")
     world.advance(1)
-    assert len(world.all("hero")) == len(world.parked) == bool(error)
-    script.error = None
-    world.use([plugin])
-    world.advance(1)
     assert not world.all("hero")
-    assert (inherited(world), len(world.discarded)) == (100, 0)
+    assert (inherited(world), len(world.discarded)) == ((0, 1) if error else (100, 0))
