@@ -11,6 +11,7 @@ from unittest.mock import patch
 from connserver.admin.plugins import rollout
 from connserver.cluster.messages import OutputKind
 from partition.declared.plugin_table import PluginTable
+from partition.features.background.background_work import BackgroundWork
 from partition.features.background.jobs import Jobs
 from partition.features.http import order
 from partition.features.ledger.merging import Merge
@@ -103,6 +104,7 @@ MUTATIONS = {
         (_LateCommit, "_is_independent", lambda _, kind, body: kind == OutputKind.STATE), "can still be lost"
     ),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
+    "then_only_in_memory": Mutation((BackgroundWork, "_hold", lambda *_: 0), "lost in silence"),
     "webhooks_unordered": Mutation((order, "_holds_up", lambda _: False), "has overtaken its payment"),
 }
 

@@ -7,7 +7,7 @@ from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.trades import pick_holder
 from tests.simulation.swarm.stored import Fields, Stored
 
-PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".gift", ".job", ".sweep")
+PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".gift", ".job", ".errand", ".sweep")
 """The methods of users and of avatars that stamp `KEY.end` later."""
 MAY_BE_LISTED = ("promises.order", "promises.gift")
 """The methods whose work may end in the list of discarded work instead, with their `dice`."""
@@ -41,6 +41,10 @@ class Promises(Feature):
     @action(8)
     def job(self, turn: Turn) -> None:
         turn.send(turn.pick(("promises.job", "promises.job", "promises.thread")))
+
+    @action(3)
+    def errand(self, turn: Turn) -> None:
+        turn.send("promises.errand")
 
     @action(2)
     def sweep(self, turn: Turn) -> None:

@@ -179,6 +179,18 @@ def doubled(ctx: Context, me: Player, result: Result[int], key: str) -> None:
     stamp(me, key)
 
 
+@plugin.method("promises.errand")
+def errand(ctx: Context, me: Player, key: str, dice: int) -> None:
+    """Start a job that a crash loses."""
+    stamp(me, key)
+    ctx.background(double, then=returned, key=key, dice=dice)
+
+
+@plugin.internal
+def returned(ctx: Context, me: Player, result: Result[int], key: str) -> None:
+    stamp(me, f"{key}.end")
+
+
 @plugin.method("promises.sweep")
 def sweep(ctx: Context, me: Player, key: str, dice: int) -> None:
     stamp(me, key)
