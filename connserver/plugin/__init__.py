@@ -13,7 +13,7 @@ from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret
 from connserver.plugin.state import GameState
 from connserver.protocol.annotations import Bounds
-from connserver.protocol.objects import Object, sensitive, transient
+from connserver.protocol.objects import Counted, Object, sensitive, transient
 from connserver.protocol.pages import Page
 from connserver.protocol.references import Ref
 
@@ -21,6 +21,7 @@ __all__ = [
     "Bot",
     "Bounds",
     "Context",
+    "Counted",
     "GameState",
     "HttpRequest",
     "HttpResponse",

@@ -5,7 +5,7 @@ Fields are plain instance attributes; `partition.objects.tracking.drafts` detect
 
 from __future__ import annotations
 
-from typing import Any, Self, TypeVar, cast
+from typing import Annotated, Any, Final, Self, TypeAlias, TypeVar, cast
 
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.references import Ref
@@ -149,6 +149,14 @@ def sensitive(default: T) -> T:
             combination: str = sensitive("")
     """
     return cast(T, Sensitive(default))
+
+
+COUNTED: Final = "connserver.Counted"
+Counted: TypeAlias = Annotated[T, COUNTED]
+"""Declares that a field holds an amount or a bag of items, as in `gold: Counted[int] = 0`.
+
+[Undo](undo.md#later-changes) then merges it with later changes. Handlers and clients see the inner type.
+"""
 
 
 def copied(value: Any) -> Any:

@@ -2,6 +2,17 @@
 
 from partition.archive.former_states import StoredState, former_state, is_erased
 from partition.archive.redaction import MARK, REDACTED
-from partition.kernel.handlers.causes import is_payment, new_action
+from partition.kernel.handlers.causes import is_by_staff, is_payment, new_action
+from partition.messages.callers import OPERATOR
 
-__all__ = ["MARK", "REDACTED", "StoredState", "former_state", "is_erased", "is_payment", "new_action"]
+__all__ = [
+    "MARK",
+    "OPERATOR",
+    "REDACTED",
+    "StoredState",
+    "former_state",
+    "is_by_staff",
+    "is_erased",
+    "is_payment",
+    "new_action",
+]

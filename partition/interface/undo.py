@@ -13,8 +13,16 @@ from partition.features.background.jobs import JobState
 from partition.features.scheduling.rewrites import CALLED as REWRITE
 from partition.features.scheduling.sweeps import StoredSweep
 from partition.features.sessions.erasures import Erasure
-from partition.features.undo.links import Conflict, Path
-from partition.features.undo.reversal import MergeRules, other_differences, reversed_in, with_timers
+from partition.features.undo.reversal import (
+    Conflict,
+    MergeRules,
+    Path,
+    losing_items,
+    other_differences,
+    possible_counters,
+    reversed_in,
+    with_timers,
+)
 from partition.features.undo.steps import (
     ZONE_FIELDS,
     context_of,
@@ -24,7 +32,7 @@ from partition.features.undo.steps import (
 from partition.features.undo.tiles import reversed_tiles
 from partition.features.worlds.records import AvatarDeletion
 from partition.kernel.calls import Continuation
-from partition.kernel.payment_stamps import stamp_id
+from partition.kernel.payment_stamps import stamp_id, stamp_time
 from partition.kernel.system_objects import records_in
 from partition.messages.operations import Reversal
 
@@ -37,10 +45,13 @@ __all__ = [
     "Reversal",
     "context_of",
     "erasing_actions",
+    "losing_items",
     "other_differences",
+    "possible_counters",
     "reversed_in",
     "reversed_tiles",
     "stamp_id",
+    "stamp_time",
     "undone_actions",
     "unfinished_actions",
     "with_timers",

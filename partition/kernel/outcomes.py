@@ -88,8 +88,8 @@ class Outcomes:
         """A call of another player, an operator or a webhook has run on this object, with an effect."""
         self.paid: Signal[[int]] = Signal()
         """A payment has reached this user."""
-        self.payment_stored: Signal[[Outcome]] = Signal()
-        """This step of a payment has changed objects."""
+        self.object_paid: Signal[[int]] = Signal()
+        """A step of a payment has changed the object that is stored under this ID, or could have."""
         self.shared_changed: Signal[[]] = Signal()
         """Objects that clients see have changed."""
         self.settling: Signal[[]] = Signal()
@@ -129,6 +129,8 @@ class Outcomes:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         if outcome.images or outcome.effects or outcome.has_stored_cause or self._store.shared_changes:
             self.apply_images(outcome, caller)  # most inputs change only transient fields
+        for body in outcome.paid_objects:
+            self.object_paid.emit(body)
         for payer in outcome.payers:
             self.paid.emit(payer)
         if request is None:
@@ -172,7 +174,8 @@ class Outcomes:
                 self.deleted.emit(image.oid)
         if outcome.images:
             if outcome.caller is not None and is_payment(outcome.caller.action):
-                self.payment_stored.emit(outcome)
+                for image in outcome.images:
+                    self.object_paid.emit(image.oid)
             # An operator's change has no `partition`.
             partition = outcome.partition if outcome.partition >= 0 else partition_of(outcome.images[0].oid)
             if partition in self._transients.unsaved:

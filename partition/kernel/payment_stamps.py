@@ -1,20 +1,23 @@
-"""Lets an undo notice a payment that has arrived after its planner's last look at the history.
+"""Lets an undo notice a payment that the history does not show.
 
-The object's fields cannot show that: a cheater who spends 500 gold and buys 500 has the same balance. Each
-step of a payment therefore gives the objects that it changes a new random *stamp*. The planner reads the
-stamps from the same snapshot as the history, and the undo compares each one while it takes the object's loan.
+A payment that only confirms a value, such as `vip = True`, has no row in the history. Another one can arrive
+after the planner's last look, and a cheater who spends 500 gold and buys 500 has the same balance. Each step
+of a payment therefore gives the objects that it runs on a new *stamp*: the time, and a random part. The
+planner reads the stamps with the history, and the undo compares each one while it takes the object's loan.
 
 Stamps are written only if a history is kept. They move with an entity, and are deleted with their object.
 """
 
 from __future__ import annotations
 
-from typing import ClassVar
+from math import ceil
+from typing import ClassVar, Final
 
-from partition.kernel.handlers.effects import Outcome
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.objects.record_ids import record_id
+
+RANDOM_BITS: Final = 20
 
 
 class PaymentStamp(StoredRecord):
@@ -30,13 +33,19 @@ def stamp_id(body: int) -> int:
     return record_id(PaymentStamp.KIND, body, body)
 
 
+def stamp_time(stamp: int) -> float:
+    """Return the Unix time of a stamp, rounded up. A stored one that is entirely random lies in 1970."""
+    return (stamp >> RANDOM_BITS) / 1000
+
+
 class PaymentStamps:
     """The stamps of a group's objects."""
 
     def __init__(self, objects: SystemObjects, outcomes: Outcomes) -> None:
         self._objects = objects
         self._dispatcher = outcomes.dispatcher
-        outcomes.payment_stored.connect(self._renew)
+        self._outcomes = outcomes
+        outcomes.object_paid.connect(self._renew)
         outcomes.deleted.connect(self.remove)
 
     def of(self, body: int) -> int:
@@ -54,11 +63,11 @@ class PaymentStamps:
         if (oid := stamp_id(body)) in self._objects:
             self._objects.delete(oid, PaymentStamp.KIND)
 
-    def _renew(self, outcome: Outcome) -> None:
+    def _renew(self, body: int) -> None:
         dispatcher = self._dispatcher
-        if dispatcher.causes is None:
+        if dispatcher.causes is None or (image := dispatcher.store.image(body)) is None:
             return
-        for image in outcome.images:
-            kind = dispatcher.plugins.kinds.of_image(image)
-            if image.data is not None and kind is not None and kind.undo != "skip":
-                self.put(image.oid, 1 + dispatcher.random.getrandbits(52))
+        kind = dispatcher.plugins.kinds.of_image(image)
+        if kind is not None and kind.undo != "skip":
+            milliseconds = ceil(self._outcomes.now * 1000)
+            self.put(body, milliseconds << RANDOM_BITS | dispatcher.random.getrandbits(RANDOM_BITS))

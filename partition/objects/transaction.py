@@ -102,6 +102,11 @@ class Transaction(Struct, eq=False):
     _read_only_reason: str = ""
     """Why the callback must not have changed anything, or ""."""
 
+    @property
+    def touched_ids(self) -> tuple[int, ...]:
+        """The stored IDs of the existing objects that the callback has got, changed or not."""
+        return tuple(self._touched)
+
     # --- what a callback does ---
 
     def get(self, oid: int) -> Object | None:

@@ -10,7 +10,7 @@ because many players use it at once.
 import re
 from typing import Any, TypedDict
 
-from connserver import Context, Object, Plugin, Ref, Refused, Reply, RoomObject, transient
+from connserver import Context, Counted, Object, Plugin, Ref, Refused, Reply, RoomObject, transient
 from connserver.plugin import Room
 
 plugin = Plugin("world", version="2.1.0")
@@ -49,8 +49,8 @@ class Spawned(TypedDict):
 @plugin.kind("player", schema=2)
 class Player(Object):
     zone: str = "z0"
-    gold: int = 0
-    bag: list[str] = []
+    gold: Counted[int] = 0
+    bag: Counted[list[str]] = []
     offers: dict[str, int] = {}
     x: float = transient(0.0)
 
@@ -65,7 +65,7 @@ class Thing(Object):
 
 @plugin.kind("zone", reuse_names=True)
 class Zone(Object):
-    ground: list[str] = []
+    ground: Counted[list[str]] = []
 
 
 @plugin.room("world", open=False)

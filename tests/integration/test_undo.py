@@ -11,10 +11,10 @@ import pytest
 
 from connserver.admin.undo.plan import UNFINISHED, Options
 from connserver.errors import ClusterError
-from connserver.plugin import Context, Object, Plugin, Reply, Result
+from connserver.plugin import Context, Counted, Object, Plugin, Reply, Result
 from partition.testing import Client, TestWorld
 from tests.support.job_game import Service, job_game
-from tests.support.undo import moment, operated
+from tests.support.undo import moment, operated, put_by_game
 from tests.support.villages import OAK, village_game
 
 pytestmark = pytest.mark.integration
@@ -27,7 +27,7 @@ smithy = Plugin("smithy", version="1")
 
 @smithy.kind("player")
 class Smith(Object):
-    bag: list[str] = []
+    bag: Counted[list[str]] = []
     rest: int = 0
 
 
@@ -114,7 +114,7 @@ def test_items_that_others_have_passed_on_are_kept(postgres: str) -> None:
             world.put(one, gold=GOLD)
         world.put(ann, bag=["gem"])
         since = moment(world)
-        world.put(ann, bag=["gem", "gem"])
+        put_by_game(world, ann, bag=["gem", "gem"])
         world.advance(1)
         for buyer in (bob, cy):
             buy(buyer, ann, "gem", 40)
@@ -126,7 +126,7 @@ def test_items_that_others_have_passed_on_are_kept(postgres: str) -> None:
         plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [
             f"player {bob.user} no longer has 'gem' in bag",
-            "player ann has no offers.gem now",
+            "player ann has a different offers.gem now",
         ]
         done = [(one.user, one.called) for one in plan.others]
         assert done == [(bob.user, "world.taken"), (bob.user, "world.drop")], "each only once"
@@ -254,7 +254,7 @@ def test_objects_stored_by_an_earlier_plugin_version_are_kept(postgres: str) -> 
     with operated(postgres, [smithy]) as (world, undos):
         ann = world.login("ann")
         since = moment(world)
-        world.put(ann, bag=["ore"])
+        put_by_game(world, ann, bag=["ore"])
         with patch.object(world._cluster.plugins.kinds.by_name["player"], "schema", 2):
             plan = undos.plan("ann", since)
         assert [entry.reason for entry in plan.stays] == [

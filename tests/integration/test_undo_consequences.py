@@ -18,7 +18,7 @@ from connserver.protocol.ids import named_id, parse_oid
 from tests.support.builders import WOOD
 from tests.support.griefing import COUNTING, ZONES, griefed
 from tests.support.recorded import reading
-from tests.support.undo import moment, operated
+from tests.support.undo import moment, operated, put_by_game
 
 pytestmark = pytest.mark.integration
 
@@ -93,7 +93,7 @@ def test_fences_return_after_unrelated_changes_of_the_griefer(wilds, postgres):
     with reading(postgres) as history:
         changes, _ = last_actions(history, named_id("user", "griefer"), wilds.since, 50)
     assert [change.user for change in changes if change.kind == "wilds-chunk"] == ["griefer"] * 3
-    wilds.world.put(wilds.griefer, level=2)
+    put_by_game(wilds.world, wilds.griefer, level=2)
     assert wilds.undo().startswith("done")
     assert (wilds.fences(), wilds.world.fields(wilds.griefer)["bag"]["wood"]) == (3, 0)
     assert wilds.undos.plan("griefer", wilds.since).is_complete

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID
 
 import pytest
+from msgspec import Meta
 from msgspec.structs import replace
 
-from connserver import Context, HttpRequest, Object, Plugin, sensitive, transient
+from connserver import Context, Counted, HttpRequest, Object, Plugin, Ref, sensitive, transient
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.records import change_list, object_at
-from connserver.admin.objects import delete_object
+from connserver.admin.objects import call_object, delete_object
 from connserver.admin.undo.plan import Options, Plan
 from connserver.admin.undo.summary import summarize
 from connserver.cli.game_data.undo import describe_result, print_plan
@@ -38,10 +40,14 @@ plugin = Plugin("shop", version="1")
 
 @plugin.kind("player")
 class Player(Object):
-    gold: int = 100
-    bag: list[str] = []
+    gold: Counted[int] = 100
+    bag: Counted[list[str]] = []
     queue: list[str] = []
     held: str = ""
+    ores: Counter[str] = Counter()
+    skins: set[str] = set()
+    coins: int = 0
+    fuel: Counted[Annotated[int, Meta(le=10)]] = 10
     email: str = sensitive("")
 
 
@@ -91,6 +97,35 @@ def visit(ctx: Context, me: Player) -> None:
 @plugin.http("POST", "/pay", on="ann", verify=lambda _: True, key=lambda request: request.json()["id"])
 def pay(ctx: Context, me: Player, request: HttpRequest) -> None:
     earn(ctx, me, request.json().get("gold", 0), request.json().get("item", ""))
+
+
+@plugin.method("shop.find")
+def find(ctx: Context, me: Player, ore: str = "", skin: str = "", coins: int = 0, fuel: int = 0) -> None:
+    me.ores.update([ore] if ore else [])
+    me.skins.update([skin] if skin else [])
+    me.coins += coins
+    me.fuel += fuel
+
+
+@plugin.method("shop.confirm", payment=True)
+def confirm(ctx: Context, me: Player, other: Player) -> None:
+    other.held = "crown"
+    other.skins.add("red")
+
+
+@plugin.internal
+def correct(ctx: Context, me: Player) -> None:
+    me.gold = 2_000
+
+
+@plugin.method("shop.moderate", roles=["moderator"])
+def moderate(ctx: Context, me: Player, other: Ref[Player]) -> None:
+    ctx.call(other, correct)
+
+
+@plugin.method("shop.grant")
+def grant(ctx: Context, me: Player) -> None:
+    ctx.each(Player, correct)
 
 
 @plugin.method("shop.subscribe", payment=True)
@@ -193,6 +228,76 @@ def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) ->
         assert [row.what for row in change_list(changes, False).changes] == ["gold 600 → 1300"]
     assert (shop.undo(), shop["gold"]) == (["is a payment"], 800)
     assert (shop.undo(include_payments=True), shop["gold"]) == ([], 100)
+
+
+@pytest.mark.parametrize("payer", ["ann", "bob", "cy", "dee"])
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_a_value_that_a_payment_has_only_confirmed_stays(shop: Shop, payer: str, is_planned: bool) -> None:
+    shop.act("hold", item="crown")
+    shop.act("find", skin="red")
+    shop.act("earn", gold=500)
+    plan = shop.plan()
+    client = shop.ann if payer == "ann" else shop.world.login(payer)
+    assert not client.call("shop.confirm", other=shop.ann.oid).get("error")
+    shop.world.advance(1)
+    if is_planned:
+        with pytest.raises(ClusterError, match="a payment reached"):
+            shop.undos.execute(plan)
+    assert shop.undo() == [
+        f"player ann got a payment later, which may have confirmed {name}; see --include-payments"
+        for name in ("skins", "held")
+    ]
+    assert (shop["gold"], shop["held"], shop["skins"]) == (100, "crown", {"red"})
+    assert (shop.undo(include_payments=True), shop["held"]) == ([], "")
+
+
+CORRECTIONS = {
+    "object put": lambda shop: shop.world.put(shop.ann, gold=2_000),
+    "object call": lambda shop: call_object(shop.undos.admin, shop.ann.oid, "shop.correct"),
+    "ctx.each": lambda shop: shop.world.login("bob").call("shop.grant"),
+    "moderator": lambda shop: shop.world.login("mo", roles=["moderator"]).call(
+        "shop.moderate", other=shop.ann.oid
+    ),
+}
+
+
+@pytest.mark.parametrize("how", CORRECTIONS)
+def test_a_correction_by_staff_is_neither_undone_nor_adjusted(shop: Shop, how: str) -> None:
+    shop.act("earn", gold=15)
+    earlier_plan = shop.plan()
+    CORRECTIONS[how](shop)
+    shop.world.advance(1)
+    with pytest.raises(ClusterError, match="staff changed one of the objects"):
+        shop.undos.execute(earlier_plan)
+    shop.act("earn", gold=7)
+    correction, cheat = shop.plan(counters=frozenset({"gold"})).stays
+    action = correction.changes[0].action
+    assert correction.reason == "was done by staff"
+    assert (
+        cheat.reason == f"player ann has its gold from staff now; see --include-staff with --except {action}"
+    )
+    shop.undo()
+    assert shop["gold"] == 2_000
+    assert (shop.undo(action, include_staff=True), shop["gold"]) == ([], 1_985)
+    shop.undos.execute(shop.undos.plan_action(action))
+    assert shop["gold"] == 100
+
+
+def test_only_declared_and_named_counters_are_merged(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:
+    shop.act("find", ore="tin", skin="red")
+    shop.act("find", coins=5)
+    later = shop.act("find", ore="tin", skin="blue", coins=1)
+    print_plan(shop.plan(later))
+    assert "add --counter coins." in capsys.readouterr().out
+    assert shop.undo(later, counters=frozenset({"coins"})) == []
+    assert (shop["ores"], shop["skins"], shop["coins"]) == ({"tin": 1}, {"blue"}, 1)
+
+
+def test_an_undo_that_would_violate_a_constraint_is_refused(shop: Shop) -> None:
+    shop.act("find", fuel=-5)
+    with pytest.raises(ClusterError, match=r"nothing was undone, because .* at most 10"):
+        shop.undo(shop.act("find", fuel=3))
+    assert shop["fuel"] == 8
 
 
 def test_a_stores_purchase_is_taken_back_only_by_its_refund(postgres: str) -> None:
@@ -317,7 +422,7 @@ def test_an_object_and_its_timers_stay_consistent(shop: Shop) -> None:
     later = shop.act("craft", item="shield"), shop.act("hatch", item="egg")
     assert shop.undo(*later) == [
         "player ann has a different queue now",
-        "player ann has bag and timer hatch that refer to the same item now",
+        "player ann has a different queue now, which may refer to bag",
     ]
 
 
@@ -343,7 +448,7 @@ def test_the_rule_is_applied_again_when_the_undo_runs(shop: Shop, method: str) -
     shop.act("earn", gold=5, item="egg")
     plan = shop.plan()
     shop.act(method, item="egg")
-    with pytest.raises(ClusterError, match=r"nothing was undone, because .* refer to the same item"):
+    with pytest.raises(ClusterError, match=r"nothing was undone, because .* may refer to bag"):
         shop.undos.execute(plan)
     assert (shop["gold"], shop["bag"]) == (105, ["egg"])
 
@@ -425,12 +530,12 @@ def guild_game() -> Plugin:
 
 
 class Member(Object):
-    gems: int = 0
+    gems: Counted[int] = 0
 
 
 class Guild(Object):
     members: list[str] = []
-    bank: int = 0
+    bank: Counted[int] = 0
 
 
 def enrol(ctx: Context, me: Guild, name: str) -> None:

@@ -17,7 +17,7 @@ from partition.archive.in_flight import users_in_transactions
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.messages.operations import Address, Loan, WriteBack
 from tests.support.overlays import overlaid_images
-from tests.support.undo import moment, operated
+from tests.support.undo import moment, operated, put_by_game
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import (
     SCRIPTS,
@@ -154,7 +154,7 @@ def test_an_action_stays_until_its_calls_have_run(game, state):
 def test_an_undo_waits_for_a_loan_and_checks_what_the_transaction_has_left(game, left, state, gold):
     eve = login_in(game.world, 0, "eve")
     game.ann.call("market.take", other=eve, amount=-3)
-    game.world.put(eve, gold=left)
+    put_by_game(game.world, eve, gold=left)
     plan = game.plan()
     with lent(game.world, game.bob, eve):
         game.begin_undo(plan)

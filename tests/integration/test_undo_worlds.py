@@ -21,7 +21,7 @@ from tests.support.builders import GRASS, WALL, WOOD, enter
 from tests.support.griefing import COUNTING, LASTS_S, ZONES, griefed, meadow, on_map
 from tests.support.realm import field
 from tests.support.recorded import reading
-from tests.support.undo import moment
+from tests.support.undo import moment, put_by_game
 
 pytestmark = pytest.mark.integration
 
@@ -117,7 +117,7 @@ def test_a_timer_that_was_set_in_an_earlier_zone_counts_as_a_later_change(site):
 
 def test_an_avatar_does_not_repay_with_what_was_bought_in_another_zone(site):
     site.loot(site.put_chest(site.ann, (40, 10), 8), 8)
-    site.world.put(site.mal, wood=0)
+    put_by_game(site.world, site.mal, wood=0)
     site.world.place(site.mal, ZONES[1])
     site.game.ask(site.mal, lambda me, ctx: setattr(me, "wood", 20))
     site.world.place(site.mal, ZONES[2])
@@ -243,7 +243,7 @@ def test_an_explosion_stays_with_the_action_that_caused_it(site):
     site.act(site.ann, "build", 28, 29)
     site.put_bomb(site.mal, ZONES[0], 28, 29)
     site.world.advance(3)
-    site.world.put(site.mal, wood=3)
+    put_by_game(site.world, site.mal, wood=3)
     plan = site.plan(Options())
     assert not plan.objects and [kept.counters for kept in plan.stays] == [(), (), ("wood",)]
     site.undos.execute(selection.plan_action(site.undos.admin, plan.stays[-1].changes[0].action, COUNTING))
@@ -279,7 +279,7 @@ def test_no_wall_returns_to_a_chunk_that_was_reset(site):
 def test_wood_that_is_gone_can_be_written_off(site, capsys):
     site.act(site.ann, "build", 33, 34, 35)
     site.act(site.mal, "demolish", 33, 34, 35)
-    site.world.put(site.mal, wood=1)
+    put_by_game(site.world, site.mal, wood=1)
     print_plan(plan := site.plan())
     assert len(plan.stays) == 2 and "add --write-off" in capsys.readouterr().out
     options = Options(counters=COUNTING.counters, write_off=True)

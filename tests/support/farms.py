@@ -12,7 +12,7 @@ from tests.support.idle import fast_forward
 SOURCE = """
 from math import inf
 
-from connserver import Context, Object, Plugin, Reply, Result, RoomObject, method, shared
+from connserver import Counted, Context, Object, Plugin, Reply, Result, RoomObject, method, shared
 from connserver.world import Avatar, Entity, TileMap, World, WorldState
 
 ROCK, FENCE = 11, 12
@@ -37,7 +37,7 @@ land = World(plugin, "land", maps, state=Calendar, instance_kept_s={"farm": inf}
 
 @land.entity("well")
 class Well(Entity):
-    coins: int = 0
+    coins: Counted[int] = 0
 
 @land.entity("crop", blocks=True)
 class Crop(Entity):

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import cache
 from types import SimpleNamespace
 
-from connserver import Context, Object, Plugin, Ref, Refused, Result, method, transient
+from connserver import Context, Counted, Object, Plugin, Ref, Refused, Result, method, transient
 from connserver.world import Avatar, Entity, MapObject, TileMap, World, nearby, own
 
 ZONE = 32
@@ -55,7 +55,7 @@ def realm(tiles=None, *, options=None, **world_options):
 
     @world.entity("loot", lasts_s=600)
     class Loot(Entity):
-        gold: int = nearby(0)
+        gold: Counted[int] = nearby(0)
 
         def lift(self, ctx: Context) -> int:
             self.remove()
@@ -85,7 +85,7 @@ def realm(tiles=None, *, options=None, **world_options):
     @world.avatar("hero", linger_s=options.linger_s)
     class Hero(Fighter, Avatar):
         name: str = nearby("")
-        gold: int = own(PURSE)
+        gold: Counted[int] = own(PURSE)
         rings: int = own(0)
         visits: list[str] = own([])
         joins: int = 0

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 from uuid import UUID
@@ -17,6 +18,8 @@ from connserver.admin.undo import area, execution, selection
 from connserver.admin.undo.plan import Options, Plan
 from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.admin_api.worlds import DescribeArea
+from partition.features.administration.objects import put_object
+from partition.messages.callers import SYSTEM_CALLER
 from partition.testing import TestWorld
 from partition.testing.deployment import Source
 from tests.support.operator import operator
@@ -72,6 +75,12 @@ def operated(
         patch.object(execution, "open_history", open_history),
     ):
         yield world, Undos(operator(world))
+
+
+def put_by_game(world: TestWorld, target: Any, **fields: Any) -> None:
+    """Like `world.put`, but the history does not name an operator, whose changes an undo protects."""
+    with patch("partition.testing.world.put_object", partial(put_object, caller=SYSTEM_CALLER)):
+        world.put(target, **fields)
 
 
 def moment(world: TestWorld) -> datetime:

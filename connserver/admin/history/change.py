@@ -11,7 +11,7 @@ from uuid import UUID
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from connserver.world.stored_tiles import is_chunk
-from partition.interface.history import is_erased
+from partition.interface.history import OPERATOR, is_by_staff, is_erased
 from partition.interface.objects import NAME, TIMER, DamagedObject, Masking, read_fields
 
 Fields = Mapping[str, Any]
@@ -49,6 +49,12 @@ class Change:
     def is_erased(self) -> bool:
         """Whether the state before or after the change was erased with a user's data."""
         return is_erased(self.before) or is_erased(self.after)
+
+    @property
+    def is_by_staff(self) -> bool:
+        """Whether staff has made it, other than by an undo. Only its name marks an operator's older rows."""
+        is_operator = self.user.partition(" ")[0] == OPERATOR.name
+        return self.called != "undo" and (is_operator or is_by_staff(self.action.int))
 
     @property
     def kind(self) -> str:

@@ -21,7 +21,7 @@ from connserver.admin.times import format_time
 from connserver.admin.undo.area_entities import AreaEntities, protection
 from connserver.admin.undo.execution import check_size
 from connserver.admin.undo.offspring import remove_offspring
-from connserver.admin.undo.payments import payments_among
+from connserver.admin.undo.payments import Payments, payments_among, staff_among
 from connserver.admin.undo.plan import Cause, KeptAction, ObjectUndo, Options, Plan
 from connserver.admin.undo.selection import Selection
 from connserver.cluster.admin_api.worlds import AreaLayout, DescribeArea
@@ -84,7 +84,8 @@ class _Restore:
         entities = AreaEntities(history, layout, self._since, self._changed)
         self._refuse_after_reset(entities.existed or any(chunk.then for chunk in self._chunks))
         actions = {row.action for chunk in self._chunks for row in chunk.changes} | entities.actions
-        plan = Plan(history.declarations.masking, payments_among(history, actions), area=self._name())
+        payments = Payments(payments_among(history, actions), staff=staff_among(actions))
+        plan = Plan(history.declarations.masking, payments, area=self._name())
         entities.choose(admin, plan, self._options)
         occupied = self._occupied(entities.removed)
         for chunk in self._chunks:

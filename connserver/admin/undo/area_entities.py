@@ -23,6 +23,7 @@ from connserver.admin.history.entities import EntityHistory
 from connserver.admin.history.lineage import Row
 from connserver.admin.history.reading import HistoryReader
 from connserver.admin.undo.contents import describe_entity, strings_in
+from connserver.admin.undo.payments import confirmable, last_paid
 from connserver.admin.undo.plan import (
     Cause,
     KeptAction,
@@ -169,6 +170,8 @@ class AreaEntities:
                 reason = self._obstacle(entity, is_here, erasing)
                 if reason is None:
                     reason = protection(self._history, entity.changes, plan, options)
+                if reason is None and not options.include_payments and self._may_be_paid_for(entity, plan):
+                    reason = "payment", "got a payment, which may have confirmed its fields"
                 if reason is None and oid in options.spared:
                     reason = "excluded", "was excluded by the operator"
                 if reason is None:
@@ -187,6 +190,12 @@ class AreaEntities:
             if counts:
                 kinds = ", ".join(f"{count:,} × {kind}" for kind, count in counts.most_common())
                 plan.notes.append(f"Some removed entities do not return ({kinds}), because {why_not}.")
+
+    def _may_be_paid_for(self, entity: _Changed, plan: Plan) -> bool:
+        paid_at = plan.payments.paid_at[entity.history.oid] = last_paid(self._history, entity.history.oid)
+        rules = self._history.declarations.merge_rules(entity.last.kind)
+        is_later = paid_at >= entity.changes[-1].at.timestamp()
+        return is_later and confirmable(entity.then, entity.now, rules) is not None
 
     def _inside_now(self, admin: Admin) -> set[int]:
         by_group: dict[int, dict[str, int]] = {}
@@ -280,10 +289,8 @@ class AreaEntities:
         for oid, entity in self._chosen.items():
             pending = {timer["name"]: timer for timer in map(_timer_fields, entity.history.timers())}
             timers = list(self._timer_undos(entity, pending))
-            sensitive = frozenset(plan.masking.sensitive.get(entity.last.kind, ()))
-            undo = ObjectUndo(
-                entity.last, entity.now, entity.then, MergeRules(sensitive=sensitive), tuple(pending), oid
-            )
+            rules = history.declarations.merge_rules(entity.last.kind)
+            undo = ObjectUndo(entity.last, entity.now, entity.then, rules, tuple(pending), oid)
             paths = volatile_paths(undo, (change for change in entity.changes if not change.user))
             is_restless = entity.then is None and self._is_restless(entity)
             exchanged = history.lineage.attributed(
@@ -352,13 +359,15 @@ class AreaEntities:
 def protection(history: HistoryReader, changes: list[Change], plan: Plan, options: Options) -> Reason | None:
     """Return why these changes of one object must not be reversed, or None."""
     declarations = history.declarations
-    if paid := {change.action for change in changes} & plan.payments:
+    if paid := {change.action for change in changes} & plan.payments.actions:
         if not options.include_payments:
             return "payment", "was changed by a payment"
         if any(declarations.is_purchase(row.kind, row.called) for row in history.lineage.rows_of(paid)):
             return "purchase", "follows a store's books; refund the purchase there"
     if declarations.undo_policy(changes[0].kind) == "protect" and not options.include_protected:
         return "protected", "is protected"
+    if any(map(options.protects_staff, changes)):
+        return "staff", "was changed by staff"
     return None
 
 

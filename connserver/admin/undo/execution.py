@@ -14,7 +14,7 @@ from connserver.admin.client import Admin
 from connserver.admin.history.change import Fields, fields_of, title
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.polling import until
-from connserver.admin.undo.payments import has_new_payment
+from connserver.admin.undo.payments import confirmable, has_new_payment, last_paid, staff_among, stored_stamp
 from connserver.admin.undo.plan import ObjectUndo, Plan, volatile_paths
 from connserver.cluster.admin_api.objects import (
     MAX_UNDO_OBJECTS,
@@ -32,8 +32,8 @@ from partition.interface.undo import (
     ZONE_FIELDS,
     Reversal,
     context_of,
+    losing_items,
     other_differences,
-    stamp_id,
 )
 
 UNDO_GROUP: Final = 0
@@ -136,16 +136,18 @@ def _recheck(admin: Admin, plan: Plan) -> list[str]:
 
 
 def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
-    """Refuse a plan that a payment, an erasure or a player overtook while the operator was reading it.
+    """Refuse a plan that a payment, an erasure, staff or a player overtook while the operator read it.
 
     The workers check the objects again, but they cannot see the history.
     """
     changes = [change for action in plan.undone for change in action]
-    touched = history.actions_since(changes)
+    touched = set[UUID]().union(*history.actions_since(changes).values())
     if history.is_any_erased([each for each in changes if each.user != REDACTED and not each.is_erased]):
         problem = "a user's data was erased from these actions"
-    elif has_new_payment(history, set[UUID]().union(*touched.values()), plan.payments):
+    elif has_new_payment(history, touched, plan.payments.actions) or _was_confirmed(history, plan):
         problem = "a payment reached one of the objects"
+    elif staff_among(touched) - plan.payments.staff:
+        problem = "staff changed one of the objects"
     elif used := next((each for each in plan.objects if _was_used(history, each)), None):
         problem = f"a player changed {title(used.image)}"
     else:
@@ -157,8 +159,14 @@ def _with_payment_stamp(history: HistoryReader, step: Reversal) -> Reversal:
     """Make the workers refuse a step if a payment reaches its object after this snapshot of the history."""
     if step.kind == TIMER:
         return step
-    record = fields_of(history.stored_image(stamp_id(step.oid))) or {}
-    return replace(step, payment_stamp=record.get("stamp", 0))
+    return replace(step, payment_stamp=stored_stamp(history, step.oid))
+
+
+def _was_confirmed(history: HistoryReader, plan: Plan) -> bool:
+    """Whether a payment has run since the plan, and may have confirmed a value that the plan resets."""
+    paid_at = plan.payments.paid_at
+    at_risk = (each.image.oid for each in plan.objects if confirmable(each.after, each.before, each.rules))
+    return any(last_paid(history, oid) != paid_at[oid] for oid in at_risk if oid in paid_at)
 
 
 def _was_used(history: HistoryReader, undo: ObjectUndo) -> bool:
@@ -218,11 +226,13 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
     context: dict[str, object] = {}
     if present is not None and target is not None:
         differing = {field for field in {**present, **target} if present.get(field) != target.get(field)}
-        # Counters and tiles can be adjusted whatever else changes, so they need no context.
+        # Amounts and tiles can be adjusted whatever else changes, so they need no context.
         if is_chunk(image.kind, fields):
             needs_context = False
         else:
-            needs_context = rules.has_timer or bool(other_differences(present, target, rules))
+            needs_context = rules.has_timer or bool(
+                other_differences(present, target, rules) or losing_items(present, target, rules)
+            )
         if needs_context:
             context = context_of(present, differing)
         present = {key: value for key, value in present.items() if key in differing}
@@ -236,7 +246,7 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
         common=None,
         target=_copy(target),
         context=context,
-        counters=tuple(sorted(rules.counters)),
+        counters=tuple(sorted(rules.named)),
         timers=undoing.timers,
         has_timer=rules.has_timer,
         entity=entity,

@@ -37,6 +37,7 @@ def prepare_undo(
     map: Text = "",
     instance: Text = "",
     spared: Sequence[Name] = (),
+    include_staff: bool = False,
 ) -> Plan:
     """Plan to undo a user's actions or an area's changes since a time, or a single action.
 
@@ -50,6 +51,7 @@ def prepare_undo(
         excluded=frozenset(excluded),
         include_payments=include_payments,
         include_protected=include_protected,
+        include_staff=include_staff,
         counters=frozenset(counters),
         write_off=write_off,
         spared=frozenset(parse_oid(oid) for oid in spared),

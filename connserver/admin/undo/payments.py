@@ -2,7 +2,8 @@
 
 Leaving payments alone is not enough. A cheater who has spent the cheated gold and then buys more has enough
 gold again, but it is paid for. An action is therefore undone only if it could also have been undone just
-before each later payment to the same object.
+before each later payment to the same object. Unless it changed only counts, it also stays because such a
+payment may have confirmed its values.
 """
 
 from __future__ import annotations
@@ -12,11 +13,19 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
-from connserver.admin.history.change import Change
+from connserver.admin.history.change import Change, Fields, fields_of
 from connserver.admin.history.lineage import MAX_TRACED_RUNS
 from connserver.admin.history.reading import HistoryReader
 from connserver.admin.times import action_start
-from partition.interface.history import is_payment
+from partition.interface.history import is_by_staff, is_payment
+from partition.interface.undo import (
+    Conflict,
+    MergeRules,
+    other_differences,
+    possible_counters,
+    stamp_id,
+    stamp_time,
+)
 
 MAX_QUERIES: Final = 400
 """Each query follows every timer at least one run back, so this covers a year of daily deliveries."""
@@ -30,12 +39,15 @@ class Payments:
 
     `actions`: all payments since the first change to undo, on the same objects. `changes`: what those that
     are in effect changed in these objects. `withdrawn`: for each such change, the earlier changes of its
-    object that have been undone since, newest first.
+    object that have been undone since, newest first. `paid_at`: when a payment last ran on each object.
+    `staff`: the actions of staff on the objects.
     """
 
     actions: set[UUID] = field(default_factory=set)
     changes: list[Change] = field(default_factory=list)
     withdrawn: dict[tuple[int, UUID], list[Change]] = field(default_factory=dict)
+    paid_at: dict[int, float] = field(default_factory=dict)
+    staff: set[UUID] = field(default_factory=set)
 
 
 def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Mapping[UUID, UUID]) -> Payments:
@@ -43,6 +55,8 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
     touched = history.actions_since(changes)
     payments = Payments(payments_among(history, set[UUID]().union(*touched.values())))
     for oid, actions in touched.items():
+        payments.paid_at[oid] = last_paid(history, oid)
+        payments.staff |= staff_among(actions)
         in_effect = (actions & payments.actions) - undone.keys()
         if not in_effect:
             continue
@@ -57,6 +71,34 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
                 and action_start(undone[row.action]) >= payment.at
             ]
     return payments
+
+
+def stored_stamp(history: HistoryReader, body: int) -> int:
+    """Return the payment stamp of the object that is stored as `body`."""
+    return int((fields_of(history.stored_image(stamp_id(body))) or {}).get("stamp", 0))
+
+
+def last_paid(history: HistoryReader, oid: int) -> float:
+    """Return the Unix time at which a payment last ran on an object or entity, even without a change."""
+    return stamp_time(stored_stamp(history, history.body_of(oid) if history.entity(oid) else oid))
+
+
+def confirmable(before: Fields | None, after: Fields | None, rules: MergeRules) -> Conflict | None:
+    """Return why a change must stay if a payment has followed it, or None if it changed only counts.
+
+    A payment that sets the same value again, or adds the same item to a set, leaves no trace in the fields.
+    """
+    counts = rules._replace(named=rules.named - rules.sets, declared=rules.declared - rules.sets)
+    differences = other_differences(before or {}, after or {}, counts)
+    if not differences:
+        return None
+    reason = f"got a payment later, which may have confirmed {differences[0].path[0]}; see --include-payments"
+    return Conflict(reason, possible_counters(differences, counts))
+
+
+def staff_among(actions: Iterable[UUID]) -> set[UUID]:
+    """Select the actions that have the mark of staff."""
+    return {action for action in actions if is_by_staff(action.int)}
 
 
 def payments_among(history: HistoryReader, actions: Collection[UUID]) -> set[UUID]:

@@ -40,7 +40,7 @@ from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import is_avatar_state, is_entity_state
 from connserver.admin.undo.ordering import newest_first
 from connserver.admin.undo.past import Past
-from connserver.admin.undo.payments import Payments
+from connserver.admin.undo.payments import Payments, confirmable
 from connserver.admin.undo.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
 from connserver.admin.undo.trimmed import TrimmedChange, as_recorded
 from connserver.cluster.admin_api.stamp import Stamp
@@ -68,23 +68,31 @@ if TYPE_CHECKING:
 
 UNFINISHED = "is not finished: one of its calls is in flight or parked"
 
-Cause = Literal["excluded", "payment", "purchase", "protected", "erased", "conflict"]
+Cause = Literal["excluded", "payment", "purchase", "protected", "staff", "erased", "conflict"]
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
     """The operator's choices; see the options of `cs-cluster undo`. `user` is a login name.
 
-    `excluded` are actions, and `spared` are entities that the restore of an area leaves alone.
+    `excluded` are actions, and `spared` are entities that the restore of an area leaves alone. `action` is
+    the one that was selected by its ID.
     """
 
     excluded: frozenset[UUID] = frozenset()
     include_payments: bool = False
     include_protected: bool = False
+    include_staff: bool = False
     counters: frozenset[str] = frozenset()
     write_off: bool = False
     user: str = ""
     spared: frozenset[int] = frozenset()
+    action: UUID | None = None
+
+    def protects_staff(self, change: Change) -> bool:
+        """Whether staff has made a change, and the operator has not asked to undo just that."""
+        is_selected = change.action == self.action or bool(self.user and change.user == self.user)
+        return change.is_by_staff and not (self.include_staff or is_selected)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +146,7 @@ class Plan:
     """`undone` and `stays` list actions, newest first.
 
     `skipped`: the changes that stay because their kind is declared with `undo="skip"`, or that are written
-    off. `payments`: the payments that the plan took into account.
+    off. `payments`: the payments and actions of staff that the plan took into account.
 
     Two lists only inform the operator. `others` holds later changes of the same objects by other actions: the
     last one for each object, user and handler. `notes` holds warnings.
@@ -150,7 +158,7 @@ class Plan:
     """
 
     masking: Masking
-    payments: set[UUID]
+    payments: Payments
     undone: list[list[Change]] = field(default_factory=list)
     stays: list[KeptAction] = field(default_factory=list)
     skipped: list[Change] = field(default_factory=list)
@@ -223,7 +231,7 @@ def is_own(image: Image | None, name: str) -> bool:
 def volatile_paths(undo: ObjectUndo, changes: Iterable[Change]) -> tuple[Path, ...]:
     """Return the values of an object that these changes set, and that its reversal can overwrite.
 
-    Counters and lists are left out unless the object is removed, because later changes merge with them.
+    Counters are left out unless the object is removed, because later changes merge with them.
     """
     paths: dict[Path, None] = {}
     for change in changes:
@@ -334,14 +342,14 @@ class _Planner:
         self._unfinished = unfinished
         self._ignored = ignored
         self._restores = restores
-        self._restore_changes: dict[int, list[Change]] = {}
-        """By entity, the changes that `restores` have made to it."""
+        self._corrections: dict[int, list[Change]] = {}
+        """By object, the changes that staff and `restores` have made to it."""
         self._oldest_positions: dict[int, tuple[int, ...]] = {}
         """By object, the position of its oldest change among the actions."""
         self._rollback_positions: dict[int, tuple[int, ...]] = {}
         """By object, the position of its latest change in a lower schema than the current one, or ()."""
         self._tile_histories: dict[int, TileHistory] = {}
-        self._plan = Plan(declarations.masking, payments.actions)
+        self._plan = Plan(declarations.masking, payments)
         self._objects: dict[int, _Tracked] = {}
         self._undone: set[UUID] = set()
         """The actions that this plan has reversed so far."""
@@ -404,6 +412,10 @@ class _Planner:
         if protected and not self._options.include_protected:
             name = title(protected[0].after or protected[0].before)
             return KeptAction(rows, "protected", f"changed {name}, which is protected")
+        # If staff has only removed what the user had spawned, that stays removed either way.
+        lasting = (row for row in rows if row.after or (row.before and _object_of(row) not in self._spawned))
+        if any(map(self._options.protects_staff, lasting)):
+            return KeptAction(rows, "staff", "was done by staff")
         if action in self._unfinished:
             return KeptAction(rows, "conflict", UNFINISHED)
         return None
@@ -498,10 +510,9 @@ class _Planner:
             self._check_spawn_or_removal(before, after)
             if after is None:
                 self._check_tiles_free(row)
-            elif self._restores and not is_avatar_state(after):
-                self._check_not_restored(row)
         elif row.kind in self._declarations.instance_kinds:
             self._check_owner(before, after)
+        self._check_not_corrected(row)
         rules = self._rules(row.kind, has_timer=row.oid in timer_targets.values())
         later_timers = self._timers_set_after(row, tracked.timers - timer_targets.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
@@ -510,6 +521,14 @@ class _Planner:
             state = {name: value for name, value in state.items() if name not in timer_keys}
         tracked.state = state
         self._reverse_before_payments(row, tracked, rules)
+        if self._was_paid_since(row, tracked) and (conflict := confirmable(before, after, rules)):
+            raise conflict
+
+    def _was_paid_since(self, row: Change, tracked: _Tracked) -> bool:
+        if self._options.include_payments:
+            return False
+        has_later_row = any(row.position < payment.position for payment, _ in tracked.before_payments)
+        return has_later_row or row.at.timestamp() <= self._payments.paid_at.get(row.oid, -1)
 
     def _reverse_before_payments(self, row: Change, tracked: _Tracked, rules: MergeRules) -> None:
         """Raise Conflict unless the row could also have been reversed just before each later payment.
@@ -535,12 +554,16 @@ class _Planner:
         A later version can reuse the row's schema number for another migration, such as to another unit.
         """
         if row.oid not in self._rollback_positions:
-            oldest = self._oldest_positions.get(row.oid, row.position)
-            later = takewhile(lambda each: each.position > oldest, self._past.changes(row.oid))
+            later = self._since_oldest(row)
             schema = self._declarations.schema(row.kind) or 0
             lowered = (each.position for each in later if each.after and each.after.schema < schema)
             self._rollback_positions[row.oid] = next(lowered, ())
         return self._rollback_positions[row.oid] > row.position
+
+    def _since_oldest(self, row: Change) -> Iterable[Change]:
+        """Return the changes of a row's object that follow its oldest one among the actions."""
+        oldest = self._oldest_positions.get(row.oid, row.position)
+        return takewhile(lambda each: each.position > oldest, self._past.changes(row.oid))
 
     def _tile_history(self, row: Change) -> TileHistory:
         if row.oid not in self._tile_histories:
@@ -562,20 +585,28 @@ class _Planner:
             except Conflict as conflict:
                 raise Conflict(f"cannot return, because its chunk {conflict}") from None
 
-    def _check_not_restored(self, row: Change) -> None:
-        """Raise Conflict if the restore of an area has since changed any of the same fields.
+    def _check_not_corrected(self, row: Change) -> None:
+        """Raise Conflict if staff or the restore of an area has since changed any of the same fields.
 
-        A counter that the restore has refilled would be refunded a second time.
+        Either may have set a counter to its right value already, which the undo would adjust a second time.
         """
-        if row.oid not in self._restore_changes:
-            self._restore_changes[row.oid] = [
-                each for each in self._past.changes(row.oid) if each.action in self._restores
+        if row.oid not in self._corrections:
+            self._corrections[row.oid] = [
+                each
+                for each in self._since_oldest(row)
+                if each.action in self._restores
+                or (each.action not in self._ignored and self._options.protects_staff(each))
             ]
-        for later in self._restore_changes[row.oid]:
-            if later.position > row.position and _changed_fields(later) & _changed_fields(row):
+        for later in self._corrections[row.oid]:
+            if later.position <= row.position or not (names := _changed_fields(later) & _changed_fields(row)):
+                continue
+            if later.action in self._restores:
                 raise Conflict(
                     f"was restored with its area; `cs-cluster undo --action {later.action}` reverts that"
                 )
+            raise Conflict(
+                f"has its {min(names)} from staff now; see --include-staff with --except {later.action}"
+            )
 
     def _check_owner(self, before: Fields | None, after: Fields | None) -> None:
         former_owner = (before or {}).get("owner")
@@ -644,8 +675,7 @@ class _Planner:
         return without_zone(fields) if is_entity_state(fields) else fields
 
     def _rules(self, kind: str, *, has_timer: bool = False) -> MergeRules:
-        sensitive = frozenset(self._declarations.masking.sensitive.get(kind, ()))
-        return MergeRules(self._options.counters, sensitive, has_timer)
+        return self._declarations.merge_rules(kind, self._options.counters)._replace(has_timer=has_timer)
 
     # --- the result ---
 

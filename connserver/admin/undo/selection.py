@@ -70,6 +70,7 @@ def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
         setter = history.lineage.setter_of(action)
         if setter is not None and setter.user_oid and setter.action not in selection.ignored:
             action = setter.action
+        selection.options = replace(options, action=action)
         return selection.plan([action], {action}, of_server=True)
 
 
@@ -83,7 +84,7 @@ class Selection:
     def __init__(self, admin: Admin, history: HistoryReader, options: Options) -> None:
         _check_request(history, options)
         self._history = history
-        self._options = options
+        self.options = options
         undos = list_undos(admin)
         self.undone = _undone_actions(undos)
         self.undos = frozenset(UUID(bytes=undo.action) for undo in undos)
@@ -104,7 +105,7 @@ class Selection:
         changes = history.lineage.attributed(history.changes_by(selected, others))
         unfinished = unfinished_actions(history)
         payments = find_payments(history, changes, self.undone)
-        ties = Ties(history, changes, chosen, found, self._options)
+        ties = Ties(history, changes, chosen, found, self.options)
         plan = ties.plan(
             lambda rows, options: plan_undo(
                 rows,

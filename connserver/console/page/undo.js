@@ -49,6 +49,7 @@ const requestOf = ({ user, since, action, area, world, map, instance, except, in
   ...(counters && { counters: itemsOf(counters) }),
   ...(itemsOf(include).includes("payments") && { include_payments: true }),
   ...(itemsOf(include).includes("protected") && { include_protected: true }),
+  ...(itemsOf(include).includes("staff") && { include_staff: true }),
   ...(itemsOf(include).includes("spent") && { write_off: true }),
 });
 
@@ -79,19 +80,20 @@ const Option = ({ query, name, item, children }) => html`
   <label><input type="checkbox" checked=${itemsOf(query[name]).includes(item)} onChange=${() => toggle(query, name, item)} /> ${children}</label>`;
 
 const Options = ({ plan, query }) => {
-  const numbers = [...new Set([...itemsOf(query.counters), ...plan.stays.flatMap((staying) => staying.counters)])].sort();
+  const counters = [...new Set([...itemsOf(query.counters), ...plan.stays.flatMap((staying) => staying.counters)])].sort();
   return html`
     <fieldset class="choice">
       <legend>Also undo</legend>
-      <${Option} query=${query} name="include" item="payments">payments<//>
+      <${Option} query=${query} name="include" item="payments">payments (<code>--include-payments</code>)<//>
+      <${Option} query=${query} name="include" item="staff">what staff did, and earlier changes of the same fields (<code>--include-staff</code>)<//>
       <${Option} query=${query} name="include" item="protected">changes to credentials, penalties and other protected objects<//>
       ${!plan.area && html`
         <${Option} query=${query} name="include" item="spent">actions whose gains are gone or whose tiles were partly rebuilt, which can duplicate items<//>`}
     </fieldset>
-    ${numbers.length > 0 && html`
+    ${counters.length > 0 && html`
       <fieldset class="choice">
-        <legend>Adjust these numbers like gold, unless they are times, maxima, ids or indexes</legend>
-        ${numbers.map((name) => html`<${Option} key=${name} query=${query} name="counters" item=${name}>${name}<//>`)}
+        <legend>Merge these fields with later changes, if they count things and hold no times, maxima, IDs or positions</legend>
+        ${counters.map((name) => html`<${Option} key=${name} query=${query} name="counters" item=${name}>${name} (<code>--counter ${name}</code>)<//>`)}
       </fieldset>`}`;
 };
 

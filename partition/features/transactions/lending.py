@@ -18,6 +18,7 @@ from connserver.world import Avatar, Entity
 from partition.features.core import Core
 from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.recall import Recall
+from partition.kernel.handlers.causes import is_payment
 from partition.kernel.handlers.effects import Outcome
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.operations import Borrow, CallObject, Loan, Unconverted, WriteBack
@@ -112,6 +113,8 @@ class Lending:
         self._loans.end(body)
         if images:
             self._commit(images, back.caller, back.method or "plugin reload")
+        elif is_payment(back.caller.action):
+            self._outcomes.object_paid.emit(body)
 
     def _write(self, body: int, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Edit the live object, which keeps its baselines, or else the image."""

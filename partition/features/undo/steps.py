@@ -63,9 +63,9 @@ class Step(NamedTuple):
     expectation: Expectation | None
     volatile: Sequence[Sequence[Any]] | None = None
 
-    def apply(self, current: Fields | None, sensitive: frozenset[str]) -> Fields | None:
+    def apply(self, current: Fields | None, declared: MergeRules) -> Fields | None:
         """Return the object's fields after the step, or raise Conflict."""
-        rules = MergeRules(self.counters, sensitive)
+        rules = declared._replace(named=self.counters)
         expectation = self.expectation
         if self.volatile is not None and self.after is not None and expectation is not None:
             if self.before is None:  # the step removes the object

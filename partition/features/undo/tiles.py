@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from connserver.world.maps.chunks import CHUNK_AREA, pack_changes
 from connserver.world.stored_tiles import TILE_FIELDS, changed_tiles, changes_in, describe_tile
-from partition.features.undo.links import Conflict
-from partition.features.undo.reversal import Fields
+from partition.features.undo.reversal import Conflict, Fields
 
 
 def reversed_tiles(present: Fields | None, after: Fields | None, before: Fields | None) -> Fields | None:

@@ -122,7 +122,9 @@ class TwoPhaseUndos:
                 return f"{step.kind} {format_oid(step.oid)} is an entity, which needs a newer `cs-cluster`"
             if after is None and before is not None:
                 before = respawned(kind.cls, before, self._turn.world_time)
-        change = Step(after, before, frozenset(step.counters), expectation)
+        # The planner of such an undo has chosen what to merge, and after TAKE it is too late to refuse.
+        counters = step.counters if undo.phase == TAKE else after or ()
+        change = Step(after, before, frozenset(counters), expectation)
         outcome = reverse(self._outcomes.dispatcher, step.oid, step, change, caller)
         outcome.keeps_timers = True  # they have steps of their own, and the undo may yet be taken back
         self._outcomes.apply(outcome, caller)

@@ -14,10 +14,9 @@ from connserver.protocol.records import replace
 from connserver.world.entity import Entity
 from connserver.world.stored_chunk import StoredChunk
 from partition.declared.plugin_table import PluginTable
-from partition.features.administration.objects import sensitive_fields
 from partition.features.dispatcher import Dispatcher
-from partition.features.undo.links import Conflict
-from partition.features.undo.reversal import Fields
+from partition.features.undo.declared import declared_rules
+from partition.features.undo.reversal import Conflict, Fields
 from partition.features.undo.steps import Step, without_zone
 from partition.features.undo.tiles import reversed_tiles
 from partition.kernel.handlers.direct_writes import MISTAKES, commit_change, field_values
@@ -116,7 +115,7 @@ def _reverse(
         if issubclass(kind.cls, StoredChunk):
             fields = reversed_tiles(present, step.after, step.before)
         else:
-            fields = step.apply(present, sensitive_fields(kind))
+            fields = step.apply(present, declared_rules(kind))
     except Conflict as conflict:
         raise ClientError("refused", str(conflict)) from None
     if fields == present:

@@ -6,6 +6,9 @@ caller, including to other groups. The ID starts with a timestamp, so that histo
 The ID of a *payment* is a version 8 UUID instead of version 7. That mark reaches other groups and the history
 without a field of its own. Payments have an ID whether or not a history is kept.
 
+An action of *staff* is marked in the same way, by the variant of its UUID. It begins with an operator, a user
+who has a role, an HTTP request or a `ctx.each`, which are the ways to correct or compensate players.
+
 Invariant: the history has every change to a plugin's object exactly once, or reports a gap. Causes share a
 log entry and a PostgreSQL transaction with their changes.
 """
@@ -36,6 +39,7 @@ _RANDOM: Final = ~(0xF << 76 | 3 << 62)
 _NEXT_VERSION: Final = 1 << 76
 """Adding this turns version 7 into version 8."""
 _SILENT: Final = 1 << 75
+_STAFF: Final = 1 << 62
 
 
 def new_action(now: float, random: Random) -> int:
@@ -61,6 +65,11 @@ def is_payment(action: bytes) -> bool:
     return bool(action) and action[6] >> 4 == 8
 
 
+def is_by_staff(action: int) -> bool:
+    """Whether the action with this ID has the mark of staff."""
+    return bool(action & _STAFF)
+
+
 class Causes:
     """The causes of the changes in the current turn.
 
@@ -77,10 +86,13 @@ class Causes:
         """An upper estimate of the causes' size in bytes."""
         store.previous_images = {}
 
-    def add(self, caller: Caller, called: str) -> Caller:
+    def add(self, caller: Caller, called: str, *, is_sweep: bool = False) -> Caller:
         """Attribute all changes since the previous call to this cause. Return the caller for its effects."""
         now = self._clock()
-        action = caller.action or self._begin_action(now)
+        action = caller.action
+        if not action:
+            is_staff = is_sweep or caller.is_operator or caller.http or bool(caller.roles)
+            action = self._begin_action(now, _STAFF if is_staff else 0)
         previous_images, self._store.previous_images = self._store.previous_images, {}
         if previous_images:
             whole, patches = self._differences(previous_images)
@@ -101,10 +113,10 @@ class Causes:
                 self.size += sum(CHANGE_BYTES + sum(map(len, change.insert)) for change in patches)
         return replace(caller, action=action, depth=caller.depth + 1)
 
-    def _begin_action(self, now: float) -> bytes:
-        """A new id, which is greater than those before."""
+    def _begin_action(self, now: float, mark: int) -> bytes:
+        """A new id, which apart from its mark is greater than those before."""
         self._last = max(self._last + 1, new_action(now, self._random))
-        return self._last.to_bytes(16, "big")
+        return (self._last | mark).to_bytes(16, "big")
 
     def take(self, max_bytes: int) -> list[Cause]:
         """Remove and return this turn's causes. If they exceed `max_bytes`, the history gets a gap

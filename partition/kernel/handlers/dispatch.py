@@ -37,7 +37,14 @@ from partition.kernel.handlers.blocked import MustBorrow
 from partition.kernel.handlers.borrowing import cannot_borrow, with_objects
 from partition.kernel.handlers.causes import Causes, is_payment, new_payment
 from partition.kernel.handlers.deadline import HandlerTimeout, TimeLimits
-from partition.kernel.handlers.effects import Outcome, SetTimer, any_durable, check_size, memory_demand
+from partition.kernel.handlers.effects import (
+    EachObject,
+    Outcome,
+    SetTimer,
+    any_durable,
+    check_size,
+    memory_demand,
+)
 from partition.kernel.handlers.handler_context import HandlerContext, NewContext
 from partition.kernel.handlers.hang_guard import HangGuard
 from partition.kernel.handlers.incidents import Incidents
@@ -374,7 +381,7 @@ class BaseDispatcher(ABC):
         if transaction.borrowed:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
-            mark_payment(outcome, caller, _with_borrowed(targets, transaction))
+            mark_payment(outcome, caller, _with_borrowed(targets, transaction), transaction.touched_ids)
         if self.causes is None:
             return outcome
         return self._record_run(outcome, caller, context.method, targets)
@@ -440,7 +447,8 @@ class BaseDispatcher(ABC):
     def record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""
         if self.causes is not None and (outcome.images or outcome.effects or outcome.edits):
-            outcome.caller = self.causes.add(caller, called)
+            is_sweep = any(isinstance(effect, EachObject) for effect in outcome.effects)
+            outcome.caller = self.causes.add(caller, called, is_sweep=is_sweep)
         return outcome
 
     def _client_error(self, method: Method, error: BaseException, started: float) -> ClientError:

@@ -121,10 +121,15 @@ def _hash(parts: list[object], size: int) -> bytes:
     return blake2b(pack_record(parts), digest_size=size).digest()
 
 
-def mark_payment(outcome: Outcome, caller: Caller, targets: Iterable[Object]) -> None:
-    """Pass a payment's ID on to the effects, and name the payer once the payment has reached a user."""
+def mark_payment(
+    outcome: Outcome, caller: Caller, targets: Iterable[Object], touched: tuple[int, ...]
+) -> None:
+    """Pass a payment's ID on to the effects, and name the objects and users that it has reached."""
     outcome.caller = caller
-    if is_silent(caller.action) or not delivers(outcome, has_changes=bool(outcome.images or outcome.edits)):
+    if not delivers(outcome, has_changes=bool(outcome.images or outcome.edits)):
+        return
+    outcome.paid_objects = touched
+    if is_silent(caller.action):
         return
     outcome.payers = tuple(target.oid for target in targets if target.oid == named_id(USER, target.named))
 

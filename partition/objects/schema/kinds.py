@@ -75,7 +75,7 @@ _pack = reusable_packer()
 
 
 class Field(Struct, frozen=True):
-    """One field of a kind, with its `transient`, `shared` and `sensitive` declarations.
+    """One field of a kind, with its `transient`, `shared`, `sensitive` and `Counted` declarations.
 
     `type` and `default` are about plain values, which the `codec` converts for handlers. `limits_whole`: a
     constraint is about the whole value, so checking the changed entries is not enough. `mixes_booleans`: it
@@ -88,6 +88,7 @@ class Field(Struct, frozen=True):
     transient: bool
     shared: Shared | None = None
     sensitive: bool = False
+    is_counted: bool = False
     codec: Codec | None = None
     violations: Violations | None = None
     limits_whole: bool = False

@@ -44,7 +44,7 @@ class UndoneTrade(Trade):
         plan = plan_undo(
             [change for change in changes if change.action in bought],
             SimpleNamespace(image=newest.get, timers_of=lambda _: [], changes=lambda _: []),
-            Declarations({"player": DeclaredKind(schema=2, defaults={})}),
+            Declarations({"player": DeclaredKind(schema=2, defaults={}, counters=["gold", "bag"])}),
             Options(),
             Payments(),
         )

@@ -1,6 +1,6 @@
 """The exchanges of `plugins/world` as chains of `ctx.call` and `then`, as games for 0.4.0 have them."""
 
-from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
+from connserver import Context, Counted, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
 from connserver.plugin import Room
 
 plugin = Plugin("world", version="2.0.0")
@@ -11,8 +11,8 @@ BAG_SIZE = 64
 @plugin.kind("player", schema=2)
 class Player(Object):
     zone: str = "z0"
-    gold: int = 0
-    bag: list[str] = []
+    gold: Counted[int] = 0
+    bag: Counted[list[str]] = []
     offers: dict[str, int] = {}
 
 
@@ -24,7 +24,7 @@ class Thing(Object):
 
 @plugin.kind("zone")
 class Zone(Object):
-    ground: list[str] = []
+    ground: Counted[list[str]] = []
 
 
 @plugin.room("world", open=False)

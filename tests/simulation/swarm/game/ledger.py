@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Any
 
-from connserver import Context, Object, Plugin, shared
+from connserver import Context, Counted, Object, Plugin, shared
 
 from .release import EDITS, VERSION
 
@@ -58,11 +58,11 @@ def verify_item(item: Item) -> None:
 
 
 class Holder(Object):
-    gold: int = 0
+    gold: Counted[int] = 0
     minted: int = 0
-    items: dict[str, Item] = {}
+    items: Counted[dict[str, Item]] = {}
     forged: dict[str, int] = {}
-    tickets: dict[str, int] = {}
+    tickets: Counted[dict[str, int]] = {}
     worth: int = WORTH
     fame: int = FAME
     if "gems" in EDITS:
@@ -151,9 +151,9 @@ def leave_to_vault(ctx: Context, holder: Holder) -> None:
 
 @plugin.kind("player", user=True, schema=SCHEMA, search=["gold"])
 class Player(Holder):
-    gold: int = shared(400)
+    gold: Counted[int] = shared(400)
     minted: int = 400
-    items: dict[str, Item] = shared({})
+    items: Counted[dict[str, Item]] = shared({})
     stock: list[int] = shared([])
 
     def listing(self, ctx: Context) -> list[Any]:

@@ -1,13 +1,13 @@
 """Game-wide state, the gate, and a secret."""
 
-from connserver import Context, GameState, Refused, method, secret, shared
+from connserver import Context, Counted, GameState, Refused, method, secret, shared
 
 from .ledger import Item, Player, new_item, plugin, stamp, verify_item
 
 
 @plugin.state("live")
 class Live(GameState):
-    gold: int = shared(0)
+    gold: Counted[int] = shared(0)
     is_closed: bool = shared(False)
     is_draining: bool = False
     trophy: Item = shared(new_item())

@@ -1,6 +1,6 @@
 """A world whose four zones meet where the heroes play, with homes and a generated mine."""
 
-from connserver import Context, Ref, Refused, Reply, Result, method, shared
+from connserver import Context, Counted, Ref, Refused, Reply, Result, method, shared
 from connserver.world import (
     Avatar,
     Entity,
@@ -76,7 +76,7 @@ class Home(Instance):
 
 @realm.entity("pile" if "names" in EDITS else "loot", schema=SCHEMA)
 class Loot(Entity, Holder):
-    gold: int = nearby(0)
+    gold: Counted[int] = nearby(0)
 
     def roll(self, ctx: Context, dice: int) -> None:
         self.walk_to(*near_corner(dice), speed=20)
@@ -131,7 +131,7 @@ class Arrow(Projectile):
 @realm.avatar("hero", schema=SCHEMA, linger_s=0.4)
 class Hero(Avatar, Holder):
     speed = 20.0
-    gold: int = own(200)
+    gold: Counted[int] = own(200)
     minted: int = 200
     wounds: int = nearby(0, fast=True)
 

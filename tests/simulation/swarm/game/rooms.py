@@ -2,7 +2,7 @@
 
 from typing import Any, TypedDict
 
-from connserver import Context, Member, Object, Result, RoomObject, every, method, shared, transient
+from connserver import Context, Counted, Member, Object, Result, RoomObject, every, method, shared, transient
 from connserver.parts import RoomList
 
 from .ledger import (
@@ -24,8 +24,8 @@ tables = RoomList(plugin, "tables", by="mode")
 @plugin.room("table", members=(2, 3), by=["mode"], wait_s=0.4, schema=SCHEMA, search=["gold"])
 class Table(RoomObject, Holder):
     mode: str = "calm"
-    gold: int = shared(0)
-    items: dict[str, Item] = shared({})
+    gold: Counted[int] = shared(0)
+    items: Counted[dict[str, Item]] = shared({})
     hands: dict[str, list[int]] = shared({}, owner=True)
     notes: list[int] = shared([], roles=["moderator"])
     ends: float = shared(0.0, deadline=True)

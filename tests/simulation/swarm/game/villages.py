@@ -2,14 +2,14 @@
 
 from typing import Any
 
-from connserver import Context, method, shared
+from connserver import Context, Counted, method, shared
 
 from .ledger import SCHEMA, WORTH, Holder, Player, add_estate, plugin, stamp, take_estate, transfer
 
 
 @plugin.kind("village", schema=SCHEMA, reuse_names=True)
 class Village(Holder):
-    gold: int = shared(0)
+    gold: Counted[int] = shared(0)
     worth: int = shared(WORTH)
     news: list[str] = shared([])
     banished: list[str] = shared([])

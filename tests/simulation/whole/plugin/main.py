@@ -2,7 +2,7 @@
 
 from math import inf
 
-from connserver import Context, Object, Plugin, Refused, Reply, Result
+from connserver import Context, Counted, Object, Plugin, Refused, Reply, Result
 from connserver.plugin import Member, RoomObject, method, shared
 
 plugin = Plugin("simulation", version="1.0.0")
@@ -13,7 +13,7 @@ GOLD = 100
 @plugin.kind("purse")
 class Purse(Object):
     value: int = 0
-    gold: int = GOLD
+    gold: Counted[int] = GOLD
     rung: int = 0
     bought: int = 0
 

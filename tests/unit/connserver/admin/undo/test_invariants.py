@@ -1,7 +1,6 @@
 """Undo never breaks the invariants of games that know nothing about it.
 
-Random moves are played, and some of them are undone. More moves happen between the plan and its execution,
-and between the two phases of the execution.
+Random moves are played, and some of them are undone. More moves happen between the plan and its execution.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ import pytest
 
 from connserver.admin.history.change import Change
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.undo.execution import reversal_of
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.plan import Options, plan_undo
 from connserver.cluster.admin_api.objects import DeclaredKind
 from connserver.cluster.messages import Image
-from partition.features.undo.links import Conflict
+from partition.features.undo.reversal import Conflict, MergeRules
 from partition.features.undo.steps import Expectation, Step
-from tests.support.former_undo import two_phase_reversal
 
 State = dict[str, Any]
 SEEDS = 150
@@ -200,14 +199,16 @@ class Table:
         return []
 
     def apply(self, step: Step) -> None:
-        self.state = deepcopy(dict(step.apply(self.state, frozenset()) or {}))
+        self.state = deepcopy(
+            dict(step.apply(self.state, MergeRules(declared=frozenset({"gold", "bag"}))) or {})
+        )
         assert self.game.holds(self.state)
 
 
 @pytest.mark.slow(after=2)
 @pytest.mark.parametrize("name", GAMES)
 def test_no_undo_breaks_an_invariant(name: str) -> None:
-    declarations = Declarations({"table": DeclaredKind(schema=1, defaults={})})
+    declarations = Declarations({"table": DeclaredKind(schema=1, defaults={}, counters=["gold", "bag"])})
     merged = 0
     for seed in range(SEEDS):
         random = Random(seed)
@@ -217,13 +218,11 @@ def test_no_undo_breaks_an_invariant(name: str) -> None:
         plan = plan_undo(chosen, table, declarations, Options(), Payments())
         for undoing in plan.objects:
             assert undoing.after is not None and table.game.holds(dict(undoing.after)), seed
-            step = two_phase_reversal(undoing)
+            step = reversal_of(undoing)
             expectation = Expectation(step.present, step.target, step.context or {}, False, {})
             table.play(random.randrange(3))
             with suppress(Conflict):
-                table.apply(Step(step.present, step.common, frozenset(), expectation))
-                table.play(random.randrange(2))
-                table.apply(Step(step.common, step.target, frozenset(), None))
+                table.apply(Step(step.present, step.target, frozenset(step.counters), expectation))
                 merged += 1
     assert merged > SEEDS // 5, "the rule must not simply refuse"
 

@@ -8,12 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from partition.features.undo.links import Conflict
-from partition.features.undo.reversal import MergeRules, reversed_in
+from partition.features.undo.reversal import Conflict, MergeRules, reversed_in
 from partition.features.undo.steps import Expectation, Step, context_of
-from tests.support.former_undo import intermediate_state
 
-RULES = MergeRules()
+RULES = MergeRules(frozenset({"gold", "bag", "bank", "spells", "stats.kills"}), sets=frozenset({"spells"}))
 MAPS = st.fixed_dictionaries(
     {
         "gold": st.integers(0, 50),
@@ -27,15 +25,6 @@ MAPS = st.fixed_dictionaries(
 def states(**histories: tuple[Any, Any, Any]) -> list[dict[str, Any]]:
     """Turn each field's values (before, after, present) into the first arguments of `reversed_in`."""
     return [{name: values[index] for name, values in histories.items()} for index in (2, 1, 0)]
-
-
-@given(MAPS, MAPS)
-def test_an_unchanged_object_is_restored_exactly_in_two_phases(present: Any, target: Any) -> None:
-    common = intermediate_state(present, target, RULES)
-    assert common is not None and common["gold"] == min(present["gold"], target["gold"])
-    taken = Step(present, common, frozenset(), None).apply(present, frozenset())
-    assert Step(common, target, frozenset(), None).apply(taken, frozenset()) == target
-    assert Step(common, present, frozenset(), None).apply(taken, frozenset()) == present
 
 
 @pytest.mark.slow
@@ -63,12 +52,13 @@ def test_only_the_difference_is_reversed(before: Any, after: Any, present: Any) 
             {"bag": ["a"], "seen_at": 9.0, "level": 0},
         ),
         ({"bag": ([7], [7, 9], [7, 9, 3])}, {"bag": [7, 3]}),
-        ({"pets": ([], [{"id": 1}], [{"id": 1}, {"id": 2}])}, {"pets": [{"id": 2}]}),
-        ({"offers": ({"gem": 5}, {}, {"ore": 2})}, {"offers": {"ore": 2, "gem": 5}}),
-        ({"names": (["a", "c"], ["c"], ["c", "d"])}, {"names": ["a", "c", "d"]}),
+        ({"bag": ([], [{"id": 1}], [{"id": 1}, {"id": 2}])}, {"bag": [{"id": 2}]}),
+        ({"bag": ({"a": {"n": 1}}, {}, {"b": {"n": 2}})}, {"bag": {"b": {"n": 2}, "a": {"n": 1}}}),
+        ({"spells": (["a", "c"], ["c"], ["c", "d"])}, {"spells": ["a", "c", "d"]}),
+        ({"stats": ({"kills": 1}, {"kills": 5}, {"kills": 6})}, {"stats": {"kills": 2}}),
     ],
 )
-def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> None:
+def test_counters_are_merged(histories: Any, expected: Any) -> None:
     assert reversed_in(*states(**histories), RULES) == expected
 
 
@@ -78,7 +68,13 @@ def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> N
         ({"gold": (20, 50, 3)}, "has only 3 gold, not 30"),
         ({"bag": (["b"], ["b", "a"], ["b"])}, "no longer has 'a' in bag"),
         ({"slots": ({}, {"a": 1}, {"a": 2})}, "has a different slots.a now"),
-        ({"bag": ({}, {"a": 1}, {})}, "has no bag.a now"),
+        ({"bag": ({}, {"a": 1}, {})}, "has only 0 bag.a, not 1"),
+        ({"bag": ({"a": {"n": 1}}, {"a": {"n": 2}}, {"a": {"n": 3}})}, "has a different bag.a now"),
+        ({"coins": (1, 5, 6)}, "has a different coins now"),
+        ({"inventory": ({"hand": 101}, {"hand": 5}, {"hand": 205})}, "has a different inventory.hand now"),
+        ({"prices": ({"gold": 1}, {"gold": 5}, {"gold": 6})}, "has a different prices.gold now"),
+        ({"offers": ({"gem": 5}, {}, {"ore": 2})}, "has a different offers.ore now"),
+        ({"spells": (["a", "b"], ["a"], ["a", "b"])}, "has 'b' in spells again"),
         ({"owner": ("ann", "bob", "cy")}, "has a different owner now"),
         ({"best": (10, 50, 70)}, "has a different best now"),
         ({"seen_at": (10.0, 50.0, 70.0)}, "has a different seen_at now"),
@@ -87,27 +83,6 @@ def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> N
         (
             {"hp": (90, 90, 140), "max_hp": (100, 150, 150)},
             "has a different hp now, which may depend on max_hp",
-        ),
-        (
-            {"slots": (["a", "-"], ["-", "-"], ["-", "b"])},
-            "has a different slots now, which may be a list of fixed",
-        ),
-        ({"ships": (["a", "b"], ["a"], ["a", "b"])}, "has the same item in ships again"),
-        (
-            {"ships": (["a"], ["a", "b"], ["a", "b"]), "ship": ("a", "a", "b")},
-            "has ship and ships that refer to the same item now",
-        ),
-        (
-            {"ships": (["a"], ["a", "b"], ["a", "b", "c"]), "chosen": (0, 0, 2)},
-            "may use chosen as an index into ships",
-        ),
-        (
-            {"pets": (["a", "b"], ["b", "c"], ["b", "c", "d"]), "ages": ([1, 1], [1, 1], [1, 1, 2])},
-            "may have pets and ages as parallel lists",
-        ),
-        (
-            {"top": ([{"n": 9}, {"n": 5}], [{"n": 5}], [{"n": 5}, {"n": 2}])},
-            "has a different top now, which may be sorted by n",
         ),
     ],
 )
@@ -145,16 +120,37 @@ def test_a_volatile_value_is_overwritten_but_no_other() -> None:
     planned, target = {"stats": {"hunger": 5, "mood": 1}}, {"stats": {"hunger": 0, "mood": 1}}
     expectation = Expectation(planned, target, {"age": 1}, False, {})
     step = Step(planned, target, frozenset(), expectation, [["stats", "hunger"], ["age"]])
-    assert step.apply({"stats": {"hunger": 7, "mood": 1}, "age": 2}, frozenset()) == {**target, "age": 2}
+    assert step.apply({"stats": {"hunger": 7, "mood": 1}, "age": 2}, RULES) == {**target, "age": 2}
     with pytest.raises(Conflict, match="mood"):
-        step.apply({"stats": {"hunger": 7, "mood": 2}, "age": 2}, frozenset())
+        step.apply({"stats": {"hunger": 7, "mood": 2}, "age": 2}, RULES)
 
 
-def test_the_operator_can_name_further_counters() -> None:
-    wood = states(wood=(10, 50, 70))
+@pytest.mark.parametrize(
+    ("histories", "names", "expected"),
+    [
+        ({"wood": (10, 50, 70)}, ("wood",), {"wood": 30}),
+        ({"pets": ([], ["a"], ["a", "b"])}, ("pets",), {"pets": ["b"]}),
+        ({"ores": ({"tin": 1}, {"tin": 5}, {"tin": 6})}, ("ores.tin",), {"ores": {"tin": 2}}),
+        ({"ores": ({"; ls": 1}, {"; ls": 5}, {"; ls": 6})}, ("ores",), {"ores": {"; ls": 2}}),
+        ({"ores": ({}, {"tin": 5}, {"tin": 5, "zinc": 1})}, ("ores",), {"ores": {"zinc": 1}}),
+        ({"ship": ("a", "b", "b"), "xp": (1, 1, 2)}, ("xp",), {"ship": "a", "xp": 2}),
+    ],
+)
+def test_a_conflict_names_the_counters_that_resolve_it(histories: Any, names: Any, expected: Any) -> None:
     with pytest.raises(Conflict) as conflict:
-        reversed_in(*wood, RULES)
-    assert reversed_in(*wood, MergeRules(frozenset(conflict.value.counters))) == {"wood": 30}
+        reversed_in(*states(**histories), RULES)
+    assert conflict.value.counters == names
+    assert reversed_in(*states(**histories), MergeRules(frozenset(names))) == expected
+
+
+@pytest.mark.parametrize("ships", [(["a"], ["a", "b"], ["a", "b"]), ({}, {"b": 1}, {"b": 1})])
+def test_only_the_operator_takes_out_an_item_that_a_later_change_may_refer_to(ships: Any) -> None:
+    histories = states(ships=ships, ship=("a", "a", "b"))
+    declared = MergeRules(declared=frozenset({"ships"}))
+    with pytest.raises(Conflict, match="has a different ship now, which may refer to ships") as conflict:
+        reversed_in(*histories, declared)
+    named = declared._replace(named=frozenset(conflict.value.counters))
+    assert reversed_in(*histories, named) == {"ships": ships[0], "ship": "b"}
 
 
 def test_a_conflict_does_not_quote_a_sensitive_field() -> None:

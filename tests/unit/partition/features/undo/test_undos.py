@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver import Context, Object, Plugin
+from connserver import Context, Counted, Object, Plugin
 from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.protocol.ids import named_id, object_id
 from partition.features.undo.two_phase_undos import GIVE, RETURN, TAKE
@@ -17,7 +17,7 @@ plugin = Plugin("game", "1")
 
 @plugin.kind("player", user=True)
 class Player(Object):
-    gold: int = 0
+    gold: Counted[int] = 0
 
 
 @plugin.method("game.set")
@@ -70,13 +70,13 @@ def chest_game(change: str = "") -> Plugin:
 
     @game.kind("player", user=True)
     class Owner(Object):
-        gold: int = 0
+        gold: Counted[int] = 0
 
     @game.kind("chest", schema=2 if change == "migration" else 1)
     class Chest(Object):
-        coins: int = 0
+        coins: Counted[int] = 0
         if change != "removal":
-            gems: int = 0
+            gems: Counted[int] = 0
 
     if change == "migration":
         game.migrate("chest", to=2)(lambda fields: {**fields, "coins": 100 * fields["coins"]})
