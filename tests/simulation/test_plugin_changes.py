@@ -70,6 +70,7 @@ def simulated(scenario: Callable[[Game], None]):
         with running_cluster(1, trace=False) as cluster:
             game = Game(cluster)
             monkeypatch.setattr(rollout, "mark_change", game.mark)
+            monkeypatch.setattr(rollout, "confirm_mark", lambda admin, name: None)
             cluster.run(lambda: scenario(game))
 
     return test

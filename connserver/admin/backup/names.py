@@ -32,6 +32,7 @@ CONTINUOUS_FILE: Final = "continuous"
 RESTORE: Final = "restore"
 """The label of the mark at which a restore replaced the game data."""
 DEPLOY: Final = "deploy"
+APPLIED: Final = "applied"
 MAX_LABEL_CHARS: Final = 80
 VERSION_CHARS: Final = 24
 MAX_CHAINS: Final = 9
@@ -96,6 +97,7 @@ class MarkedChange(NamedTuple):
     """A plugin's change from the version `was` to `now`. An attach has "" before it, and a detach after.
 
     A deployment also has one with the action DEPLOY and no plugin, whose digest identifies what it deploys.
+    One with the action APPLIED and no plugin records that the operation has switched a group.
     """
 
     action: str
@@ -135,7 +137,12 @@ class Mark(Entry):
     @property
     def changes(self) -> list[MarkedChange]:
         """What the operation set out to change."""
-        return [file.change for file in self.change_files]
+        return [file.change for file in self.change_files if file.change.action != APPLIED]
+
+    @property
+    def is_applied(self) -> bool:
+        """Whether its command has recorded that it took effect. A killed command records nothing."""
+        return any(file.change.action == APPLIED for file in self.change_files)
 
     @property
     def code(self) -> str:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.admin.backup.assemble import assemble
 from connserver.admin.backup.branches import describe_branches, find_branches
 from connserver.admin.backup.catalog import Catalog
@@ -26,12 +25,16 @@ from connserver.admin.backup.origin import read_origin
 from connserver.admin.backup.repository import is_repository, list_directory, open_repository
 from connserver.admin.backup.shortfall import describe_shortfall
 from connserver.admin.backup.sources import OWN_BACKUPS, Sources, own_sources
-from connserver.admin.backup.targets import find_mark, format_time, target_time
+from connserver.admin.backup.targets import Code, find_mark, format_time, target_time
+from connserver.admin.client import Admin
 from connserver.admin.copies import is_copy, serves_other_domain
+from connserver.admin.host.checks.stored_state import stored_cluster_id
+from connserver.admin.host.database import is_running
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import write_errors
 from connserver.admin.restore.fetched import Fetched, LaterUpdate
 from connserver.cluster.messages import Image
+from connserver.cluster.plugin_changes import DIGEST_CHARS
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError
 from connserver.util.accounts import acting_as
@@ -54,8 +57,6 @@ class Selection(Struct, frozen=True):
     at: str = ""
     before: str = ""
     cluster_id: str = ""
-    can_ask: bool = False
-    """Whether the operator can answer a question about `before`; see `find_mark`."""
 
     def __str__(self) -> str:
         words = [self.source]
@@ -192,19 +193,30 @@ def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress
 
 
 def select_moment(
-    catalog: Catalog, selection: Selection, present_id: str = ""
+    catalog: Catalog, selection: Selection, present_id: str = "", config: ClusterConfig | None = None
 ) -> tuple[Catalog, Catalog, float | None]:
     """Return the selected line, the part of it to search, and the time, which is None for the newest."""
     line = select_line(catalog, selection.cluster_id, present_id)
     if selection.at or not selection.before:
-        return line, line, target_time([], selection.at, selection.before, time.time())
+        return line, line, target_time(selection.at, selection.before, time.time())
     marks = _marks(catalog, line, selection, present_id)
-    mark = find_mark(marks, selection.before, time.time(), can_ask=selection.can_ask)
+    mark = find_mark(marks, selection.before, time.time(), _running_code(config, line))
     if mark.name not in line.names:
         line = catalog.of_game(mark.cluster_id)
     # A successor whose clock is behind has moments that seem to precede the mark.
     later = {each.name for each in line.entries if line.ranks[each.cluster_id] > line.ranks[mark.cluster_id]}
     return line, line.without(later), mark.time
+
+
+def _running_code(config: ClusterConfig | None, line: Catalog) -> Code | None:
+    """Return None unless the newest game data of a line is being served on this machine."""
+    from connserver.admin.plugins.change import running_plugins
+
+    if config is None or not is_running(config) or stored_cluster_id(config)[:ID_CHARS] != line.head:
+        return None
+    with suppress(ClusterError), Admin(config, Locations(config)) as admin:
+        return {(row.name, row.digest[:DIGEST_CHARS]) for row in running_plugins(admin, [*admin.groups])}
+    return None
 
 
 def _marks(catalog: Catalog, line: Catalog, selection: Selection, present_id: str) -> list[Mark]:
@@ -238,11 +250,7 @@ def _assemble(
     needs_ledger: bool = True,
 ) -> Fetched:
     catalog = sources.catalog
-    line, searched, target = select_moment(catalog, selection, present_id)
-    try:
-        select_moment(catalog, replace(selection, can_ask=True), present_id)
-    except AmbiguousMark as error:
-        progress.say(f"Warning: {error.ambiguity.reason}; `cs-cluster backup list` shows the earlier ones.")
+    line, searched, target = select_moment(catalog, selection, present_id, config)
     repository, files = sources.closest(searched, target)
     with write_errors(file):
         moment = assemble(repository, files, target, file, progress)

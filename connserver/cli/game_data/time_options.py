@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -11,41 +10,31 @@ import click
 from connserver.admin.times import depends_on_zone, format_local_time, parse_duration, parse_past_time
 from connserver.cli import confirmation, output
 
-_WITH_MILLISECONDS: Final = re.compile(r"\s*\d{4}-\d\d-\d\d\s+\d\d:\d\d:\d\d\.\d{1,3}\s*")
-"""A time of the history without its zone. Scripts get the history in UTC, so they mean UTC by it."""
-
-
-def _may_be_script() -> bool:
-    """--dry-run counts, because it must show what --yes would do. These flags are parsed before any time."""
-    if not (confirmation.at_terminal() and output.at_terminal()):
-        return True
-    options = click.get_current_context().params
-    return any(options.get(flag) is True for flag in ("yes", "dry_run", "as_json"))
-
 
 class PastTime(click.ParamType):  # type: ignore[type-arg] # not generic in older versions of click
-    """A time in the past. Its default zone is this computer's, except that some are UTC in scripts."""
+    """A past time. It can lack a zone only if somebody sees how it is read, before anything changes."""
 
     name = "TIME"
 
-    def __init__(self, *, is_utc_in_scripts: bool = False) -> None:
-        self._is_utc_in_scripts = is_utc_in_scripts
-
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the time in ISO 8601 format, as operations take it. Print the zone if it was implied."""
-        is_utc = _may_be_script() and (self._is_utc_in_scripts or _WITH_MILLISECONDS.fullmatch(value))
         now = datetime.now(UTC)
         try:
-            moment = parse_past_time(value, now, UTC if is_utc else None)
+            moment = parse_past_time(value, now, None)
         except ValueError as error:
             self.fail(str(error), param, ctx)
         if depends_on_zone(value, now):
-            zone = "UTC in scripts and with --yes, --dry-run or --json" if is_utc else "this computer's time"
-            output.echo(f"{value} is read as {zone}: {format_local_time(moment)}.", err=True)
+            # --yes is parsed before any time.
+            if not confirmation.at_terminal() or click.get_current_context().params.get("yes") is True:
+                problem = (
+                    f'{value!r} needs a zone in a script or with --yes; write, for example, "{value} UTC"'
+                )
+                self.fail(problem, param, ctx)
+            output.echo(f"{value} is read as this computer's time: {format_local_time(moment)}.", err=True)
         return moment.astimezone(UTC).isoformat()
 
 
-HISTORY_TIME: Final = PastTime(is_utc_in_scripts=True)
+PAST_TIME: Final = PastTime()
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg] # not generic in older versions of click
@@ -62,6 +51,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg] # not generic in olde
 
 
 def readable_time(iso_time: str) -> str:
-    """Format a record's time with its zone, which is the one in which `undo` would read a typed time."""
-    moment = datetime.fromisoformat(iso_time).astimezone(UTC if _may_be_script() else None)
+    """Format a record's time with its zone, which is this computer's at a terminal, and otherwise UTC."""
+    moment = datetime.fromisoformat(iso_time).astimezone(None if output.at_terminal() else UTC)
     return moment.isoformat(" ", "milliseconds" if "." in iso_time else "seconds").replace("+00:00", " UTC")

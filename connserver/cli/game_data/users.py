@@ -23,7 +23,7 @@ from connserver.cli.game_data import moderation, privacy
 from connserver.cli.game_data.history import print_history
 from connserver.cli.game_data.player_details import show_command
 from connserver.cli.game_data.player_limit import limit_command
-from connserver.cli.game_data.time_options import HISTORY_TIME
+from connserver.cli.game_data.time_options import PAST_TIME
 from connserver.cli.game_data.user_argument import choose_user, login_option
 from connserver.cli.output import (
     Column,
@@ -247,8 +247,8 @@ def key_command(context: click.Context, roles: tuple[str, ...]) -> None:
 
 @user_command.command("history")
 @click.argument("user", metavar="NAME")
-@click.option("--at", type=HISTORY_TIME, help="Show the user's object as it was at this time.")
-@click.option("--since", type=HISTORY_TIME, help="List only actions that started after this time.")
+@click.option("--at", type=PAST_TIME, help="Show the user's object as it was at this time.")
+@click.option("--since", type=PAST_TIME, help="List only actions that started after this time.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 10_000),
@@ -273,7 +273,7 @@ def user_history_command(
     This includes what others did to the user, such as a ban. Each action is listed with all of its changes,
     including those to other users' objects. Requires `history_days` under [storage].
 
-    TIME is like 2h, 14:05 or "yesterday 6pm UTC". The default zone is this computer's, but UTC in scripts.
+    TIME is like 2h, 14:05 or "yesterday 6pm UTC". In scripts and with --yes, it needs its zone.
 
     \b
     Examples:

@@ -12,7 +12,6 @@ import click
 
 from connserver import system
 from connserver.cli.find import load
-from connserver.cli.host.moments import can_ask
 from connserver.cli.output import TerminalProgress, echo
 from connserver.errors import ConfigError, ConnServerError
 
@@ -72,7 +71,7 @@ def selected_file(selection: Selection, config: ClusterConfig | None, scratch: P
     """Return the selected file, or assemble the selected moment in `scratch` and say which one it is."""
     from connserver.admin.restore import source
 
-    selected = source.Selection(*selection, can_ask())
+    selected = source.Selection(*selection)
     if single := selected.single_file():
         return single
     file = scratch / "moment.backup"

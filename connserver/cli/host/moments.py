@@ -8,7 +8,7 @@ from typing import Any, cast
 import click
 
 from connserver.cli.confirmation import at_terminal, choose
-from connserver.cli.game_data.time_options import PastTime
+from connserver.cli.game_data.time_options import PAST_TIME
 from connserver.cli.output import echo, on_one_line
 from connserver.cli.vocabulary import FunctionT
 
@@ -22,11 +22,11 @@ def refuse_empty(context: click.Context, parameter: click.Parameter, value: str 
 
 def _pin_time(context: click.Context, parameter: click.Parameter, value: str | None) -> str:
     text = refuse_empty(context, parameter, value)
-    return PastTime().convert(text, parameter, context) if text else ""
+    return PAST_TIME.convert(text, parameter, context) if text else ""
 
 
 def can_ask() -> bool:
-    """Whether this command may ask which mark is meant where a script would get the latest."""
+    """Whether this command may ask a question that a script cannot answer."""
     options = click.get_current_context().params
     return at_terminal() and not (options.get("yes") or options.get("as_json"))
 
@@ -61,8 +61,8 @@ def moment_options(function: FunctionT) -> FunctionT:
         "--at",
         metavar="TIME",
         callback=_pin_time,
-        help='The moment, such as 14:05, "yesterday 6pm" or "10 minutes ago". It is in this computer\'s '
-        "time zone unless you add one.",
+        help='The moment, such as 14:05, "yesterday 6pm" or "10 minutes ago". At a terminal, the default '
+        "zone is this computer's.",
     )
     before = click.option(
         "--before",

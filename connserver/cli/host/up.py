@@ -25,7 +25,7 @@ from connserver.admin.restore.switch import await_restore, clear_abandoned_stagi
 from connserver.cli.find import load
 from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
-from connserver.cli.host.moments import can_ask, leave_out_option, moment_options, refuse_empty
+from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
@@ -133,7 +133,7 @@ def up_command(
     if backup:
         from connserver.admin.restore.source import Selection
 
-        selection = Selection(backup, at, before, cluster_id, can_ask())
+        selection = Selection(backup, at, before, cluster_id)
         cluster_file = file or options["cluster"] or "cluster.toml"
         config = _restore(
             context, cluster_file, selection, leave_out, yes=yes, dry_run=dry_run, as_json=as_json

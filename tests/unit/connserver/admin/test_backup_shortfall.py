@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from connserver.admin.backup.shortfall import describe_shortfall
-from connserver.admin.backup.targets import target_time
+from connserver.admin.backup.targets import find_mark
 from connserver.config import BackupConfig
 from tests.support.backup_names import NamedBackups
 
@@ -26,6 +26,6 @@ def test_replaced_data_is_named_until_the_restored_data_has_a_backup():
     replaced_at = game.restore()
     catalog = game.catalog()
     assert not describe_shortfall(catalog, None)
-    assert not describe_shortfall(catalog, target_time(catalog.marks, "", "restore", game.now))
+    assert not describe_shortfall(catalog, find_mark(catalog.marks, "restore", game.now).time)
     assert "a restore replaced" in describe_shortfall(catalog, replaced_at + 1)
     assert "a restore replaced" in describe_shortfall(catalog.without({catalog.fulls[-1].name}), None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
+from unittest.mock import patch
 
 import click
 import pytest
@@ -146,32 +147,23 @@ def test_a_typed_time_means_the_same_in_every_command(command, terminal, capsys)
 
 
 @pytest.mark.parametrize("command", HISTORY_COMMANDS + BACKUP_COMMANDS)
-def test_a_script_keeps_its_zone_and_is_told(command, capsys) -> None:
-    is_utc = command in HISTORY_COMMANDS
-    assert read(command, "2025-07-01 14:05") == utc("07-01 14:05" if is_utc else "07-01 12:05")
-    assert ("read as UTC" in capsys.readouterr().err) == is_utc
-    for fraction in (".12", ".120"):
-        assert read(command, f"2025-07-01 14:05:00{fraction}") == utc("07-01 14:05:00.120")
+def test_a_script_must_name_the_zone(command) -> None:
+    for text in ("14:05", "2025-07-01 14:05:00.120"):
+        with pytest.raises(click.BadParameter, match="needs a zone"):
+            read(command, text)
+    assert read(command, "2025-07-01 14:05 UTC") == utc("07-01 14:05")
 
 
-@pytest.mark.parametrize(
-    ("command", "flag"),
-    [
-        ("undo --since", "--yes"),
-        ("undo --since", "--dry-run"),
-        ("restore --at", "--json"),
-        ("up --at", "--yes"),
-    ],
-)
-def test_a_script_may_run_at_a_terminal(command, flag, terminal) -> None:
-    assert read(command, "2025-07-01 14:05:00.120", flag) == utc("07-01 14:05:00.120")
+@pytest.mark.parametrize("command", ["undo --since", "restore --at", "up --at"])
+def test_a_script_may_run_at_a_terminal(command, terminal) -> None:
+    with pytest.raises(click.BadParameter, match="needs a zone"):
+        read(command, "2025-07-01 14:05", "--yes")
 
 
 @pytest.mark.parametrize("moment", ["10-26 00:30:00", "10-26 01:30:00.120"])
 def test_a_time_from_a_table_is_the_same_everywhere(moment, terminal, move_to, capsys) -> None:
-    with click.Context(group) as context:
-        for_person = readable_time(f"2025-{moment}Z")
-        context.params["yes"] = True
+    for_person = readable_time(f"2025-{moment}Z")
+    with patch("connserver.cli.output.at_terminal", return_value=False):
         for_script = readable_time(f"2025-{moment}Z")
     assert " 02:30:00" in for_person
     move_to("JST-9")
