@@ -95,12 +95,12 @@ def reversed_in(
 
 
 def losing_items(old: Fields, new: Fields, rules: MergeRules) -> tuple[str, ...]:
-    """Return the counters that lose an item between two states, and that the operator has not named."""
+    """Return the unnamed counters that lose an item between two states. An amount is no item."""
     names = []
     for path, was, now in _differences(old, new, (), MergeRules(sensitive=rules.sensitive)):
         if rules.is_counter(path) and _are(list, was, now) and _count_items(was) - _count_items(now):
             names.append(_dotted(path))
-        elif len(path) > 1 and rules.is_counter(path[:-1]) and now in (ABSENT, 0):
+        elif len(path) > 1 and rules.is_counter(path[:-1]) and now is ABSENT and not _is_number(was):
             names.append(_dotted(path[:-1]))
     return tuple(name for name in dict.fromkeys(names) if name not in rules.named)
 

@@ -143,7 +143,7 @@ def test_a_conflict_names_the_counters_that_resolve_it(histories: Any, names: An
     assert reversed_in(*states(**histories), MergeRules(frozenset(names))) == expected
 
 
-@pytest.mark.parametrize("ships", [(["a"], ["a", "b"], ["a", "b"]), ({}, {"b": 1}, {"b": 1})])
+@pytest.mark.parametrize("ships", [(["a"], ["a", "b"], ["a", "b"]), ({}, {"b": "yacht"}, {"b": "yacht"})])
 def test_only_the_operator_takes_out_an_item_that_a_later_change_may_refer_to(ships: Any) -> None:
     histories = states(ships=ships, ship=("a", "a", "b"))
     declared = MergeRules(declared=frozenset({"ships"}))
