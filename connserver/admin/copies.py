@@ -1,10 +1,11 @@
 """Tells a *copy* of a game, such as a laptop or a staging server, from production.
 
 Both run the same cluster.toml, but a copy uses neither `[backup] copy_to` nor `[alerts]`. `runs_as` in
-local.toml decides. Without it, a machine is production unless there is evidence of a copy.
+local.toml decides. Without it, a machine that overrides the game's domain is a copy.
 
 A copy that has restored production's data is a *rehearsal*. That data has real players' addresses, orders and
-pending jobs, so its workers are also isolated (`connserver.config.rehearsals`).
+pending jobs, so its workers are also isolated (`connserver.config.rehearsals`). The purpose of game data
+from elsewhere is never inferred: `runs_as`, a system service or the operator states it, and it is stored.
 
 Invariant: an upgrade never ends a machine's off-site backups, alerts, mail or jobs.
 """
@@ -12,7 +13,6 @@ Invariant: an upgrade never ends a machine's off-site backups, alerts, mail or j
 from __future__ import annotations
 
 import os
-import socket
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -30,7 +30,11 @@ if TYPE_CHECKING:
 DETECTION_FILE: Final = "detects-copies"
 """Exists in the state directory unless the machine is exempt; see `_is_exempt`."""
 RESTORED_FILE: Final = "restored-from-server"
-"""Exists if the game data comes from the backup of a system service on another machine."""
+"""A stored state directory can have this in place of a purpose. It has restored another server's data."""
+UNSTATED: Final = (
+    "this game data comes from elsewhere, so it could be a rehearsal or a recovery. Repeat the command with "
+    'CS_RUNS_AS=copy or CS_RUNS_AS=production, or write runs_as = "copy" or "production" into local.toml'
+)
 
 
 def is_copy(config: ClusterConfig) -> bool:
@@ -85,29 +89,27 @@ def isolation_notice(config: ClusterConfig) -> str:
     )
 
 
-def record_restore(config: ClusterConfig, origin: Origin | None) -> None:
-    """Decide what restored game data is for, before anything can run it. `origin` may be unknown."""
-    if origin and origin.is_other_server:
-        replace_file(_folder(config) / RESTORED_FILE, "")
-    if purpose := _purpose_of(config, origin):
-        store_purpose(config, purpose)
+def is_production_data(origin: Origin | None) -> bool:
+    """Whether a backup may have real players, unlike the own data of a staging server or a developer."""
+    return origin is None or origin.is_isolated or not origin.is_copy
 
 
-def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
-    if origin and origin.is_copy and not origin.is_isolated:
-        return Purpose.NONE  # the own data of a staging server or a developer
-    if is_copy(config) or config.local.open_login:
+def purpose_of(config: ClusterConfig, origin: Origin | None, *, is_own: bool) -> Purpose:
+    """Return what restored data is for: NONE if nothing changes, and UNDECIDED if nobody has stated it.
+
+    It `is_own` if it is this machine's present game data, or an ancestor of that.
+    """
+    if not is_production_data(origin):
+        return Purpose.NONE
+    if config.local.open_login:
         return Purpose.REHEARSAL
+    if is_copy(config):
+        # A new machine with another domain could as well be the replacement of a lost server.
+        has_purpose = config.local.runs_as or read_purpose(config) or _has_started(config)
+        return Purpose.REHEARSAL if has_purpose else Purpose.UNDECIDED
     if is_declared_production(config):
         return Purpose.PRODUCTION
-    if origin is None:
-        return Purpose.NONE
-    if origin.is_isolated:
-        return Purpose.REHEARSAL
-    if origin.machine != socket.gethostname():
-        # If production is no service either, as in a container, a recovery looks just like a rehearsal.
-        return Purpose.REHEARSAL if origin.is_service else Purpose.UNDECIDED
-    return Purpose.REHEARSAL if _runs_beside(config, origin) else Purpose.NONE
+    return Purpose.NONE if is_own else Purpose.UNDECIDED
 
 
 def is_declared_production(config: ClusterConfig) -> bool:
@@ -118,15 +120,6 @@ def is_declared_production(config: ClusterConfig) -> bool:
 def _claims_production(config: ClusterConfig) -> bool:
     """For a machine that is no copy: whether `runs_as` or a system service says that it is production."""
     return bool(config.local.runs_as) or config.local.is_service
-
-
-def _runs_beside(config: ClusterConfig, origin: Origin) -> bool:
-    """Whether the original is running in another state directory of this machine."""
-    from connserver.storage.lock import LOCK_FILE, is_locked
-
-    if not origin.directory or os.path.realpath(origin.directory) == os.path.realpath(_folder(config)):
-        return False
-    return is_locked(Path(origin.directory, LOCK_FILE))
 
 
 def is_undecided(config: ClusterConfig) -> bool:
@@ -182,13 +175,16 @@ def _evidence(config: ClusterConfig) -> str:
     return ""
 
 
+def _has_started(config: ClusterConfig) -> bool:
+    return os.path.lexists(_folder(config) / DETECTION_FILE)
+
+
 def _is_exempt(config: ClusterConfig) -> bool:
     """Whether this machine sent backups or alerts under a release up to 0.6.0, which knew no copies."""
-    folder = _folder(config)
-    if os.path.lexists(folder / DETECTION_FILE) or read_purpose(config) is Purpose.REHEARSAL:
+    if _has_started(config) or read_purpose(config) is Purpose.REHEARSAL:
         return False
     for node in config.host_nodes:
-        stored = stored_settings(folder / node.name)
+        stored = stored_settings(_folder(config) / node.name)
         text = stored.text or stored.file
         if text and _sends(with_shared(config, text)):
             return True

@@ -14,7 +14,7 @@ PURPOSE_FILE: Final = "restore.purpose"
 
 
 class Purpose(StrEnum):
-    """UNDECIDED lasts until the first start, at which the operator can be asked."""
+    """UNDECIDED means that the operator must be asked. If it is stored, that happens at the first start."""
 
     NONE = ""
     UNDECIDED = "undecided"

@@ -75,8 +75,8 @@ class Table(Struct, frozen=True):
 class BackupFile(Struct, frozen=True):
     """A backup that this release can read.
 
-    `name` and `groups` describe the cluster. `schema` is the schema version, and `layout` the image format.
-    `changes_at` is the offset of the increment, or 0.
+    `name`, `groups` and `cluster_id` describe the cluster. `schema` is the schema version, and `layout` the
+    image format. `changes_at` is the offset of the increment, or 0.
     """
 
     path: Path
@@ -87,6 +87,7 @@ class BackupFile(Struct, frozen=True):
     schema: str
     layout: int
     changes_at: int = 0
+    cluster_id: str = ""
 
     @classmethod
     def open(cls, path: Path, programs: Path, cluster: str = "") -> BackupFile:
@@ -236,7 +237,9 @@ def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
             groups = int(cluster["partition_groups"] or 0)
         except (KeyError, ValueError):
             continue
-        yield BackupFile(path, programs, namespace, name, groups, schema, layout)
+        yield BackupFile(
+            path, programs, namespace, name, groups, schema, layout, cluster_id=str(cluster.get("id") or "")
+        )
 
 
 def _batches(rows: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:

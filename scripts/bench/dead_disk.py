@@ -220,6 +220,7 @@ async def measure_cost(game: Game, baseline: Game, bucket: Bucket, seconds: floa
 
 async def measure_loss(game: Game, died_at: float) -> None:
     began = time.monotonic()
+    game.file.with_name("local.toml").write_text('runs_as = "production"')
     await game.command("up", "--from", "offsite:bucket/game", "--detach", "--yes")
     report("Time to restore from the bucket", f"{time.monotonic() - began:.1f} s")
     await asyncio.to_thread(healthy_status, game.file)

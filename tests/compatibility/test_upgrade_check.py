@@ -227,6 +227,7 @@ def test_a_backup_is_restored_elsewhere_with_the_corrected_directory(game: Game,
     succeed(game.cluster, "backup", backup)
     succeed(game.cluster, "down")
     with game_of(game.case, Path(shutil.move(game.folder, tmp_path / "moved"))) as restored:
+        restored.cluster.environment["CS_RUNS_AS"] = "production"
         restored.assert_refused("up", "--detach", "--from", backup)
         succeed(restored.cluster, "down")
         restored.edit(game.case.edits)

@@ -230,6 +230,7 @@ def test_invalid_backup_files_are_refused(postgres: str, backup: Path, tmp_path:
         connection.execute("UPDATE connserver_schema SET version_num = '9999'")
     write(postgres, newer)
     with new_world(postgres) as (cluster, _):
+        cluster.environment["CS_RUNS_AS"] = "production"
         for file, reason in (
             (tmp_path / "none", "No such file"),
             (text, "is not a backup"),
@@ -298,6 +299,7 @@ def test_status_shows_a_restore_while_it_loads_and_after_an_interruption(postgre
 
 def test_restore_of_a_file_loads_an_empty_database_without_asking(postgres: str, backup: Path) -> None:
     with new_world(postgres) as (cluster, _):
+        cluster.environment["CS_RUNS_AS"] = "production"
         assert cluster.ask("restore", str(backup)) == {"cluster": "test", "file": str(backup), "fault": ""}
         again = cluster.cli("restore", str(backup))
         assert again.returncode == 1 and "Restore now? Confirm with --yes" in again.stderr

@@ -213,6 +213,9 @@ def test_a_new_game_starts_from_a_moment_of_a_directory(game: Game) -> None:
     words = ("up", "--detach", "--from", str(backups))
     assert "The game data is that of" in game.run(*words, "--dry-run")
     assert not game.cluster.file.exists()
+    assert "CS_RUNS_AS=production" in game.run(*words, status=1)
+    assert not game.cluster.file.exists()
+    game.cluster.environment["CS_RUNS_AS"] = "production"
     game.sabotage("backup.loading._become", "kill", *words)
     assert "repeat `cs-cluster" in game.run("up", "--detach", status=1)
     game.run(*words, "--before", "update")
@@ -224,6 +227,7 @@ def test_every_spelling_shows_the_plan_and_keeps_the_splits(game: Game) -> None:
     game.run("up", "--detach")
     game.run("group", "split", "0", "--yes")
     game.back_up_at_5_and_reach_7()
+    game.cluster.environment["CS_RUNS_AS"] = "production"
     for first, *further in (
         [("restore", game.backup, "--yes")],
         [("restore", game.backup), ("up", "--detach"), ("recover", "--all", "--yes")],

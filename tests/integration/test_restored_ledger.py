@@ -67,6 +67,7 @@ def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:
     game.run("down")
     offsite = str(shutil.move(game.state / "backups.d", game.cluster.folder / "offsite"))
     game.run("reset", "--yes")
+    game.cluster.environment["CS_RUNS_AS"] = "production"
     try:
         assert "payment:/pay (6)" in game.run("up", "--from", offsite, "--before", "update", "--detach")
         assert game.earn() == 105

@@ -143,7 +143,9 @@ class Cluster:
         return {**kept, "NO_COLOR": "1", **self.environment}
 
     def start(self, *arguments: str) -> subprocess.Popen[str] | Forked:
-        """Start `up`, without waiting."""
+        """Start `up`, without waiting. `--from` is a recovery, unless `environment` says otherwise."""
+        if "--from" in arguments:
+            self.environment.setdefault("CS_RUNS_AS", "production")
         if self.program == COMMAND_LINE and "PYTHONPATH" not in self.environment:  # that is other code
             with (self.folder / "up.err").open("a") as errors:
                 words = [*self.words, "up", *arguments]

@@ -158,6 +158,7 @@ def test_a_game_is_developed_on_windows_and_moves_to_linux(windows, tmp_path):
         command = [sys.executable, "-m", "connserver.cli", "--state-dir", server / "state"]
         try:
             restore = ["up", "cluster.toml", "--detach", "--from", game / "größe 1.backup"]
+            (server / "local.toml").write_text('runs_as = "production"')
             subprocess.run([*command, *restore], cwd=server, check=True)
             assert best_score(ports[0]) == best
         finally:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver.admin.backup.attachments import Origin, open_attachments
-from connserver.errors import ConnServerError
+from connserver.errors import ClusterError, ConnServerError
 
 MAX_CHARS: Final = 700
 
@@ -15,6 +15,14 @@ def read_origin(file: Path) -> Origin | None:
     """Return None if the backup does not record its origin. Raises ConnServerError if it cannot be read."""
     with open_attachments(file) as attachments:
         return attachments.origin if attachments else None
+
+
+def known_origin(file: Path) -> Origin | None:
+    """Like `read_origin`, but None for damaged attachments, despite which the game data can be restored."""
+    try:
+        return read_origin(file)
+    except ClusterError:
+        return None
 
 
 def describe_backup(file: Path) -> str:

@@ -13,7 +13,6 @@ from connserver.admin.backup.opening import open_backup
 from connserver.admin.host.checks.stored_state import database_problem
 from connserver.admin.host.database import database_of_stopped, is_running
 from connserver.admin.restore.journal import has_journal
-from connserver.admin.restore.switch import remember_origin
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, StorageError
 
@@ -35,5 +34,4 @@ def seed_archive(config: ClusterConfig, file: Path, show: Callable[[str], None])
     backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
     with database_of_stopped(config, locations) as dsn:
         load_as_it_is(dsn, backup)
-        remember_origin(config, file)
         return database_problem(config, dsn).fault

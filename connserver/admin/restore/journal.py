@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from connserver import system
 from connserver.admin.restore.fetched import Fetched
+from connserver.config.rehearsals import Purpose
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.task_file import running_task
 from connserver.util.accounts import acting_as, owner_of
@@ -40,6 +41,7 @@ class Order(Struct, frozen=True, kw_only=True):
     * `new_from`: for a machine without game data, what the command has selected, so that it can be repeated.
       Such a restore replaces nothing, and leaves the start to its caller.
     * `needs_ledger`: whether to give up if the database lacks entries of the ledger that the logs have.
+    * `purpose`: what the data is for. If a stored order lacks it, the next start asks.
     """
 
     cluster_id: str
@@ -54,6 +56,7 @@ class Order(Struct, frozen=True, kw_only=True):
     source: Fetched | None = None
     new_from: str = ""
     needs_ledger: bool = False
+    purpose: Purpose = Purpose.UNDECIDED
 
 
 class Journal(Struct, frozen=True):

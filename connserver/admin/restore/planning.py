@@ -5,16 +5,19 @@ from __future__ import annotations
 import secrets
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.names import ID_CHARS
 from connserver.admin.backup.opening import open_backup
-from connserver.admin.backup.origin import describe_backup
+from connserver.admin.backup.origin import describe_backup, known_origin
 from connserver.admin.backup.replay_plan import ReplayPlan, refuse_unused_selectors
+from connserver.admin.copies import purpose_of
 from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
@@ -159,6 +162,9 @@ def plan_restore(
         former_groups=former_groups,
         source=fetched,
         new_from=new_from,
+        purpose=purpose_of(
+            config, known_origin(file), is_own=_is_ancestor(config, backup.cluster_id, former_id)
+        ),
     )
     preview = RestorePreview(
         cluster=config.cluster.name,
@@ -175,6 +181,16 @@ def plan_restore(
         replaces_data=bool(former_id or present.objects) and not new_from,
     )
     return Plan(order, preview)
+
+
+def _is_ancestor(config: ClusterConfig, cluster_id: str, former_id: str) -> bool:
+    """Whether the present game data is that with this ID, or has replaced it in a restore."""
+    if not (cluster_id and former_id):
+        return False
+    replaced: Sequence[str] = ()
+    with suppress(OSError):
+        replaced = BackupDirectory.of(config, former_id).catalog().order
+    return cluster_id == former_id or cluster_id[:ID_CHARS] in replaced
 
 
 def choose_groups(initial: int, present: tuple[int, ...], stored: tuple[int, ...]) -> tuple[int, ...]:

@@ -17,8 +17,6 @@ from msgspec.structs import replace
 
 from connserver import system
 from connserver.admin.backup.opening import open_backup
-from connserver.admin.backup.origin import read_origin
-from connserver.admin.copies import record_restore
 from connserver.admin.host.database import database_of_stopped, is_running
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
@@ -42,6 +40,7 @@ from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.config.plugin_manifest import folders_by_name
+from connserver.config.rehearsals import Purpose, store_purpose
 from connserver.errors import ClusterError, StorageError
 from connserver.protocol.ids import Groups
 from connserver.storage.lock import StateLock
@@ -188,16 +187,8 @@ def _hand_over_to_supervisor(config: ClusterConfig, order: Order) -> None:
         marker.unlink(missing_ok=True)
         return
     replace_file(marker, f"{order.cluster_id}\n{order.new_from or config.cluster.name}")
-    if (file := staged_backup(config, order.cluster_id)).exists():
-        remember_origin(config, file)
-
-
-def remember_origin(config: ClusterConfig, file: Path) -> None:
-    """Record whether restored game data makes this machine a copy."""
-    origin = None
-    with suppress(ClusterError):  # the game data can be restored despite damaged attachments
-        origin = read_origin(file)
-    record_restore(config, origin)
+    if order.purpose is not Purpose.NONE:
+        store_purpose(config, order.purpose)
 
 
 def is_leader(config: ClusterConfig, order: Order) -> bool:

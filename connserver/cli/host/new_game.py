@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -10,7 +11,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from connserver.admin.backup.extract import extract_backup
-from connserver.admin.backup.origin import describe_backup
+from connserver.admin.backup.origin import describe_backup, known_origin
+from connserver.admin.copies import UNSTATED, is_production_data
 from connserver.admin.restore.journal import clear_staging, staged_backup
 from connserver.admin.restore.local import RestoreResult
 from connserver.admin.restore.new_game import (
@@ -22,9 +24,11 @@ from connserver.admin.restore.new_game import (
 from connserver.admin.restore.planning import Source, plan_restore
 from connserver.admin.restore.preview import plan_text
 from connserver.admin.restore.source import Selection, copy_backup, describe_moment
+from connserver.cli.host.copies import stated_purpose
+from connserver.cli.host.moments import can_ask
 from connserver.cli.output import TerminalProgress, echo
 from connserver.config import ClusterConfig
-from connserver.errors import ConfigError
+from connserver.errors import ClusterError, ConfigError
 
 
 class _Warnings(TerminalProgress):
@@ -46,6 +50,12 @@ def preview_without_settings(cluster_file: Path, selection: Selection, *, as_jso
         err=as_json,
     )
     return RestoreResult(restored=False, moment=fetched.time)
+
+
+def _can_state_purpose(cluster_file: Path) -> bool:
+    """Whether anything could state the purpose, once the backup has supplied the missing settings."""
+    has_settings = cluster_file.exists() or cluster_file.with_name("local.toml").exists()
+    return has_settings or bool(os.environ.get("CS_RUNS_AS")) or can_ask()
 
 
 def restore_new_game(
@@ -71,6 +81,8 @@ def restore_new_game(
             if dry_run:
                 raise
             file, fetched = cleanup.enter_context(assembled_beside(cluster_file, selection, None, progress))
+            if is_production_data(known_origin(file)) and not _can_state_purpose(cluster_file):
+                raise ClusterError(UNSTATED) from None
             extract_backup(file, cluster_file, progress, adapt=True)
             source = partial(copy_backup, file, fetched)
             config = load_config()
@@ -83,10 +95,11 @@ def restore_new_game(
         cleanup.callback(clear_staging, config, plan.order.cluster_id)
         echo(plan_text(plan.preview), err=as_json)
         if not dry_run:
+            order = replace(plan.order, purpose=stated_purpose(plan.order.purpose, config))
             if source is selection:
                 extract_backup(
                     staged_backup(config, plan.order.cluster_id), cluster_file, progress, adapt=True
                 )
             check(config)
-            load_new_game(config, plan.order, _Warnings())
+            load_new_game(config, order, _Warnings())
     return config, RestoreResult(restored=not dry_run, moment=plan.order.moment, preview=plan.preview)

@@ -115,7 +115,8 @@ def up_command(
     --from needs a new cluster, whose name, nodes and partition groups may differ from the backup's. With
     several machines, use --from on one of them and start the others as usual. If cluster.toml, a plugin's
     directory or the web files are missing, they are written from the backup. To replace existing game data,
-    use `cs-cluster restore`.
+    use `cs-cluster restore`. The command asks whether production's data is for a rehearsal or a recovery,
+    unless CS_RUNS_AS is `copy` or `production`.
 
     \b
     Examples:
@@ -151,7 +152,7 @@ def up_command(
             clear_abandoned_staging(config)
             _check_start(config, yes=yes)
     if mode is not _Mode.DETACHED:  # a restore can have made it a copy
-        announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
+        announce_copy(config)
     companion = pending_restore(config)
     match mode:
         case _Mode.FOREGROUND:

@@ -19,6 +19,7 @@ from connserver.admin.restore.preview import plan_text
 from connserver.admin.restore.source import copy_backup, fetch
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.load import load_for_other_host
+from connserver.config.rehearsals import Purpose
 from connserver.errors import ClusterError
 from connserver.util.files import replace_file
 
@@ -51,6 +52,11 @@ def plan_backup(game: GameDirectory, request: RestoreRequest) -> None:
     print("Reading the backup")
     source = partial(copy_backup, game.upload / BACKUP, request.fetched)
     plan = plan_restore(config, source, IndentedProgress(), request.leave_out, str(request.selection))
+    if plan.order.purpose is Purpose.UNDECIDED:
+        raise ClusterError(
+            "the server's local.toml overrides the game's domain, so this could be a rehearsal or a "
+            'recovery; write runs_as = "copy" or "production" into it'
+        )
     (game.upload / BACKUP).unlink()
     replace_file(game.upload / RESTORE_ORDER, msgspec.json.encode(plan.order).decode())
     print(plan_text(plan.preview))

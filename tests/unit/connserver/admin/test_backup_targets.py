@@ -111,7 +111,9 @@ def test_operations_default_to_utc() -> None:
 def test_the_option_pins_the_zone_and_refuses_an_empty_value() -> None:
     command = click.command("show")(moment_options(lambda at, before, cluster_id: print([at, before])))
     assert CliRunner().invoke(command, []).output == "['', '']\n"
-    assert "2025-07-01T12:05:00+00:00" in CliRunner().invoke(command, ["--at", "2025-07-01 14:05"]).output
+    assert (
+        "2025-07-01T12:05:00+00:00" in CliRunner().invoke(command, ["--at", "2025-07-01 14:05 +02:00"]).output
+    )
     assert "it is empty" in CliRunner().invoke(command, ["--at", ""]).output
 
 

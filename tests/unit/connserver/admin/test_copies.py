@@ -5,7 +5,7 @@ from __future__ import annotations
 import zipfile
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec import structs
@@ -15,18 +15,16 @@ from connserver.admin.backup import attachments
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.copies import copy_notice, enable_detection, is_copy
 from connserver.admin.notifier.process import NotifierJob
-from connserver.admin.restore.switch import remember_origin
 from connserver.cli.host import copies as cli
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.config.developer import Developer, for_developer
 from connserver.config.differences import differences
-from connserver.config.rehearsals import is_isolated
+from connserver.config.rehearsals import Purpose, is_isolated, store_purpose
 from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError, Refused
 from connserver.parts.purchases.stores import Store
 from connserver.plugin import providers
 from connserver.providers.smtp import Smtp
-from connserver.storage.lock import StateLock
 from connserver.supervisor.node_settings import begin_with, write_settings
 
 DOMAIN = 'https = {domain = "game.test"}\n'
@@ -101,16 +99,24 @@ def test_the_notifier_of_a_copy_does_nothing(tmp_path):
     assert (job.last_success, job.problem, admin.on_node.called) == ("off in a copy", "", False)
 
 
-@pytest.mark.parametrize("was_service", [False, True])
-def test_a_servers_restored_data_is_a_copy_until_a_service_runs_it(tmp_path, monkeypatch, was_service):
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({}, (False, False)),
+        ({"restore.purpose": "production"}, (False, False)),
+        ({"restore.purpose": "rehearsal", "restored-from-server": ""}, (True, True)),
+        ({"restore.purpose": "", "restored-from-server": ""}, (True, False)),
+    ],
+)
+def test_a_machine_keeps_its_stored_purpose_under_another_name(tmp_path, monkeypatch, files, expected):
     config = load(tmp_path, ALERTS)
-    with monkeypatch.context() as server:
-        server.setattr(attachments.socket, "gethostname", lambda: "the-server")
-        server.setattr(attachments, "is_service", lambda config: was_service)
-        file = back_up(config)
-    remember_origin(start(config), file)
-    assert is_copy(start(config)) == was_service
-    assert not is_copy(as_service(config))
+    for name, text in {"detects-copies": "", **files}.items():
+        (Locations(config).cluster_dir / name).write_text(text)
+    origin = attachments.Origin.here(config)
+    monkeypatch.setattr(attachments.socket, "gethostname", lambda: "renamed")
+    cli.announce_copy(config)
+    assert (is_copy(start(config)), is_isolated(config)) == expected
+    assert copies.purpose_of(config, origin, is_own=True) is not Purpose.UNDECIDED
 
 
 def test_a_backup_says_whose_data_it_has(tmp_path, monkeypatch):
@@ -143,10 +149,17 @@ def test_the_secrets_include_rclones_keys_in_the_games_directory(tmp_path):
 
 
 def restored(config: ClusterConfig, **changes: object) -> ClusterConfig:
-    """Restore a backup of a production service on another machine, but for these changes."""
+    """Restore a backup of a production service on another machine, but for these changes.
+
+    If the command asks, the answer is a rehearsal.
+    """
     assert Locations(config).cluster_dir.is_dir()
     server = {"machine": "the-server", "is_service": True, "is_copy": False}
-    copies.record_restore(config, structs.replace(attachments.Origin.here(config), **server | changes))
+    origin = structs.replace(attachments.Origin.here(config), **server | changes)
+    purpose = copies.purpose_of(config, origin, is_own=False)
+    with patch.object(cli, "can_ask"), patch.object(cli.click, "prompt", return_value="rehearsal"):
+        if purpose := cli.stated_purpose(purpose, config):
+            store_purpose(config, purpose)
     return config
 
 
@@ -195,22 +208,28 @@ def test_a_staging_server_keeps_its_providers_with_its_own_data(tmp_path):
     assert is_isolated(restored(config, is_copy=True, is_isolated=True))
 
 
-def test_a_restore_beside_the_running_original_is_a_rehearsal(tmp_path):
-    config = load(tmp_path, "")
-    original = {"machine": attachments.socket.gethostname(), "directory": str(tmp_path / "original")}
-    assert not is_isolated(restored(config, **original))
-    with StateLock(tmp_path / "original"):
-        assert is_isolated(restored(config, **original))
+@pytest.mark.parametrize("local", ["", NO_DOMAIN])
+@pytest.mark.parametrize("machine", ["the-server", attachments.socket.gethostname()], ids=["other", "same"])
+@pytest.mark.parametrize("is_service", [False, True])
+def test_nothing_about_its_origin_decides_what_data_is_for(tmp_path, monkeypatch, local, machine, is_service):
+    config = load(tmp_path, DOMAIN, local)
+    origin = structs.replace(
+        attachments.Origin.here(config), machine=machine, is_service=is_service, is_copy=False
+    )
+    monkeypatch.setattr(cli, "can_ask", lambda: False)
+    for each in (origin, None):
+        with pytest.raises(ClusterError, match="CS_RUNS_AS=copy or CS_RUNS_AS=production"):
+            cli.stated_purpose(copies.purpose_of(config, each, is_own=False), config)
 
 
-@pytest.mark.parametrize("answer", ["rehearsal", "production", None])
-def test_the_operator_decides_about_the_data_of_a_container(tmp_path, monkeypatch, answer):
-    config = restored(load(tmp_path, DOMAIN), is_service=False)
-    with pytest.raises(ClusterError, match="CS_RUNS_AS"):
-        cli.announce_copy(config, yes=True, needs_answer=True)
-    monkeypatch.setattr(cli, "is_attended", lambda: answer is not None)
+@pytest.mark.parametrize("answer", ["rehearsal", "production"])
+def test_the_operator_decides_about_loaded_data_without_a_purpose(tmp_path, monkeypatch, answer):
+    config = load(tmp_path, DOMAIN)
+    assert Locations(config).cluster_dir.is_dir()
+    store_purpose(config, Purpose.UNDECIDED)
+    monkeypatch.setattr(cli, "can_ask", lambda: True)
     monkeypatch.setattr(cli.click, "prompt", Mock(return_value=answer))
-    cli.announce_copy(config, yes=False)
+    cli.announce_copy(config)
     assert is_copy(start(config)) == is_isolated(config) == (answer == "rehearsal")
 
 
