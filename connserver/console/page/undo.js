@@ -84,8 +84,8 @@ const Options = ({ plan, query }) => {
   return html`
     <fieldset class="choice">
       <legend>Also undo</legend>
-      <${Option} query=${query} name="include" item="payments">payments (<code>--include-payments</code>)<//>
-      <${Option} query=${query} name="include" item="staff">what staff did, and earlier changes of the same fields (<code>--include-staff</code>)<//>
+      <${Option} query=${query} name="include" item="payments">payments <code>--include-payments</code><//>
+      <${Option} query=${query} name="include" item="staff">what staff did, and earlier changes of the same fields <code>--include-staff</code><//>
       <${Option} query=${query} name="include" item="protected">changes to credentials, penalties and other protected objects<//>
       ${!plan.area && html`
         <${Option} query=${query} name="include" item="spent">actions whose gains are gone or whose tiles were partly rebuilt, which can duplicate items<//>`}
@@ -93,7 +93,7 @@ const Options = ({ plan, query }) => {
     ${counters.length > 0 && html`
       <fieldset class="choice">
         <legend>Merge these fields with later changes, if they count things and hold no times, maxima, IDs or positions</legend>
-        ${counters.map((name) => html`<${Option} key=${name} query=${query} name="counters" item=${name}>${name} (<code>--counter ${name}</code>)<//>`)}
+        ${counters.map((name) => html`<${Option} key=${name} query=${query} name="counters" item=${name}>${name} <code>--counter ${name}</code><//>`)}
       </fieldset>`}`;
 };
 

@@ -249,11 +249,13 @@ def test_an_undo_is_planned_again_with_the_operators_choices(tab: Tab, console: 
     go(tab, "#/undo?user=ben&since=1h")
     tab.sees("2 arguments")
     tab.press("Leave out")
-    for arguments, box in ((3, 0), (4, 1), (5, 2), (6, 3)):
+    for arguments, box in ((3, 0), (4, 1), (5, 2), (6, 3), (7, 4)):
         tab.sees(f"{arguments} arguments")
         tab.run(f"document.querySelectorAll('main [type=checkbox]')[{box}].click()")
-    tab.sees("7 arguments")
+    tab.sees("8 arguments")
+    tab.sees("--counter wood")
     choices = {"include_payments": True, "include_protected": True, "write_off": True, "counters": ["wood"]}
+    choices["include_staff"] = True
     request = {"user": "ben", "since": "1h", "excluded": [change(1)["action"]], **choices}
     assert ("undo.plan", request) in console.calls
 
