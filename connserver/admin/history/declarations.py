@@ -10,7 +10,6 @@ from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
 from connserver.world.places import split_place
 from partition.interface.objects import USER, Masking
-from partition.interface.undo import MergeRules
 
 if TYPE_CHECKING:
     from connserver.admin.client import Admin
@@ -51,12 +50,6 @@ class Declarations:
     def undo_policy(self, kind: str) -> str:
         """Return the `undo` option of a kind."""
         return self.kinds[kind].undo if kind in self.kinds else "reverse"
-
-    def merge_rules(self, kind: str, named: frozenset[str] = frozenset()) -> MergeRules:
-        """Return what an undo may merge in a kind, with the counters that the operator has `named`."""
-        declared = self.kinds.get(kind) or DeclaredKind(schema=0, defaults={})
-        sensitive = frozenset(self.masking.sensitive.get(kind, ()))
-        return MergeRules(named, frozenset(declared.counters), frozenset(declared.sets), sensitive)
 
     def has_floors(self, chunk_kind: str, place: str) -> bool:
         """Whether the map of a chunk has floors above each other."""

@@ -30,6 +30,7 @@ from connserver.admin.undo.plan import (
     ObjectUndo,
     Options,
     Plan,
+    merge_rules,
     transient_notes,
     volatile_paths,
 )
@@ -193,7 +194,7 @@ class AreaEntities:
 
     def _may_be_paid_for(self, entity: _Changed, plan: Plan) -> bool:
         paid_at = plan.payments.paid_at[entity.history.oid] = last_paid(self._history, entity.history.oid)
-        rules = self._history.declarations.merge_rules(entity.last.kind)
+        rules = merge_rules(self._history.declarations, entity.last.kind)
         is_later = paid_at >= entity.changes[-1].at.timestamp()
         return is_later and confirmable(entity.then, entity.now, rules) is not None
 
@@ -289,7 +290,7 @@ class AreaEntities:
         for oid, entity in self._chosen.items():
             pending = {timer["name"]: timer for timer in map(_timer_fields, entity.history.timers())}
             timers = list(self._timer_undos(entity, pending))
-            rules = history.declarations.merge_rules(entity.last.kind)
+            rules = merge_rules(history.declarations, entity.last.kind)
             undo = ObjectUndo(entity.last, entity.now, entity.then, rules, tuple(pending), oid)
             paths = volatile_paths(undo, (change for change in entity.changes if not change.user))
             is_restless = entity.then is None and self._is_restless(entity)

@@ -675,7 +675,9 @@ class _Planner:
         return without_zone(fields) if is_entity_state(fields) else fields
 
     def _rules(self, kind: str, *, has_timer: bool = False) -> MergeRules:
-        return self._declarations.merge_rules(kind, self._options.counters)._replace(has_timer=has_timer)
+        return merge_rules(self._declarations, kind)._replace(
+            named=self._options.counters, has_timer=has_timer
+        )
 
     # --- the result ---
 
@@ -734,6 +736,16 @@ class _Planner:
                 if first != last and is_same_call(restored.state, cancelled.present):
                     repeating.update((first, last))
         return repeating
+
+
+def merge_rules(declarations: Declarations, kind: str) -> MergeRules:
+    """Return what the game has declared that an undo may merge in a kind."""
+    sensitive = frozenset(declarations.masking.sensitive.get(kind, ()))
+    if (declared := declarations.kinds.get(kind)) is None:
+        return MergeRules(sensitive=sensitive)
+    return MergeRules(
+        declared=frozenset(declared.counters), sets=frozenset(declared.sets), sensitive=sensitive
+    )
 
 
 def transient_notes(declarations: Declarations, kinds: Collection[str]) -> list[str]:
