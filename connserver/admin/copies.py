@@ -85,7 +85,7 @@ def isolation_notice(config: ClusterConfig) -> str:
     return (
         f"This machine runs a REHEARSAL of {config.cluster.name}, because {_reason(config)}. It {effects}, "
         f"and sends no off-site backups, alerts or heartbeats. {domain_warning}If it is production, write "
-        'runs_as = "production" into local.toml, and run `cs-cluster apply`'
+        'runs_as = "production" into local.toml, and run `cs-cluster apply`, or restart it without CS_RUNS_AS'
     )
 
 

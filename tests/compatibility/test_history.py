@@ -72,7 +72,10 @@ def test_payments_and_password_hashes_are_recognized(release: Release, tmp_path:
         edited = PLUGIN.replace('"1.0"', '"1.0", edition=2027').replace("key=", "verify=lambda _: True, key=")
         (tmp_path / "main.py").write_text(edited)
         cluster.up()
-        commands = (("user", "history", USER), ("undo", "--user", USER, "--since", "1h", "--yes"))
+        commands = (
+            ("user", "history", USER),
+            ("undo", "--user", USER, "--since", "1h", "--counter", "gold", "--yes"),
+        )
         history, undo = run_commands([*cluster.command[4:], *command] for command in commands)
     assert [row["after"]["proof"] for row in history["changes"] if row["kind"] == "account-name"] == [MASK]
     assert [row["what"] for row in undo["objects"] if row["kind"] == "player"] == ["gold 1200 → 700"]

@@ -35,7 +35,7 @@ def test_counted_can_be_added_by_a_reload_without_consent():
     world = TestWorld([game("1", int)], groups=1)
     ann = world.login("ann")
     world.put(ann, wood=7)
-    world.reload(game("2", Counted[int]))
+    world.use([game("2", Counted[int])])
     assert world.fields(ann)["wood"] == 7
     rules = declared_rules(world._cluster.plugins.kinds.by_name["player"])
     assert (rules.declared, rules.sets) == ({"wood", "spells", "stats.kills"}, {"spells"})
