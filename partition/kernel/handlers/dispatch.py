@@ -38,6 +38,7 @@ from partition.kernel.handlers.borrowing import cannot_borrow, with_objects
 from partition.kernel.handlers.causes import Causes, is_payment, new_payment
 from partition.kernel.handlers.deadline import HandlerTimeout, TimeLimits
 from partition.kernel.handlers.effects import (
+    CallEffect,
     EachObject,
     Outcome,
     SetTimer,
@@ -64,6 +65,13 @@ from partition.objects.transaction import ObjectLent, Transaction, UsedObject
 
 MAX_MEASURED_METHODS = 256
 OTHER_METHODS = "other"
+
+
+class UpdateInProgress(ClientError):
+    """A handler was rolled back by a `WriteGate`. Stored work is parked, and the new version runs it."""
+
+    def __init__(self) -> None:
+        super().__init__("overloaded", "an update of the game is in progress; try again")
 
 
 class CallbackTimes(dict[str, Histogram]):
@@ -116,6 +124,8 @@ class BaseDispatcher(ABC):
         """Where the causes of changes are collected; None if no history is kept."""
         self.payment_step: Signal[[Invocation, HandlerContext, Outcome, list[UsedObject]]] = Signal()
         """A payment's step is about to commit. A listener can add effects, replace the caller, or raise."""
+        self.committing: Signal[[list[CallEffect], list[UsedObject]]] = Signal()
+        """A handler is about to commit. A plugin change listens for a while, and can raise."""
         self._context: HandlerContext | None = None
         """Set only while the plugin's code runs, which is when the time limit may interrupt it."""
         self._incidents = incidents
@@ -365,16 +375,14 @@ class BaseDispatcher(ABC):
                 outcome.ancestry = ancestry_of_run(context)
             if self.memory is not None:
                 demand = memory_demand(effects, self._is_new_timer)
-            if len(effects) > 1:
-                check_size(effects)
-            if invocation.barred:
-                _refuse_barred(invocation, context)
+            _check_effects(invocation, context)
         if caller.http and (me := context.me):
             outcome.before = self.store.image(me) or Image(me, "", 0, None)
         if caller.payment is None:
-            outcome.images = transaction.finish(self.memory, demand, begun=policy.is_begun)
+            gate = partial(self.committing.emit, effects) if self.committing.listeners else None
+            outcome.images = transaction.finish(self.memory, demand, begun=policy.is_begun, review=gate)
         else:
-            review = partial(self.payment_step.emit, invocation, context, outcome)
+            review = partial(self._review_payment, invocation, context, outcome)
             outcome.images = transaction.finish(self.memory, demand, begun=policy.is_begun, review=review)
             caller = outcome.caller = context.caller
         self._note_call(policy, transaction.partition)
@@ -385,6 +393,13 @@ class BaseDispatcher(ABC):
         if self.causes is None:
             return outcome
         return self._record_run(outcome, caller, context.method, targets)
+
+    def _review_payment(
+        self, invocation: Invocation, context: HandlerContext, outcome: Outcome, objects: list[UsedObject]
+    ) -> None:
+        if self.committing.listeners:
+            self.committing.emit(outcome.effects, objects)
+        self.payment_step.emit(invocation, context, outcome, objects)
 
     def _note_call(self, policy: Policy, partition: int) -> None:
         """Keep `called_partitions` up to date after a handler has run."""
@@ -433,7 +448,7 @@ class BaseDispatcher(ABC):
             # The name probably came from a client, which must not be able to cause incidents.
             refusal = ClientError("bad_argument", str(error), code=InvalidName.CODE)
             return Outcome(error=refusal, is_raised=True)
-        is_servers_error = isinstance(error, MemoryLimitReached | PaymentDiffers)
+        is_servers_error = isinstance(error, MemoryLimitReached | PaymentDiffers | UpdateInProgress)
         is_refusal = isinstance(error, ClientError) and not is_servers_error
         return Outcome(
             partition=context.transaction.partition,
@@ -472,6 +487,13 @@ class BaseDispatcher(ABC):
             return self._incidents.report(method, fault)
         error.__traceback__ = error.__context__ = error.__cause__ = None
         return error
+
+
+def _check_effects(invocation: Invocation, context: HandlerContext) -> None:
+    if len(context.effects) > 1:
+        check_size(context.effects)
+    if invocation.barred:
+        _refuse_barred(invocation, context)
 
 
 def _with_borrowed(targets: Iterable[Object], transaction: Transaction) -> list[Object]:
