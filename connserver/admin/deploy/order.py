@@ -120,7 +120,8 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
             )
         check = on_each(first, Action.CHECK)
         detach = on_each(first, Action.DETACH)
-        return backup + check + files + detach + stop + start + finish + game + web
+        # Players write until the stop. If the check then fails, the previous version starts again.
+        return backup + check + files + detach + stop + check + start + finish + game + web
     # A stopped machine comes first, because no other one can restart without it.
     outdated = [each for each in machines if not facts[each].is_running]
     outdated += [each for each in machines if facts[each].is_running and facts[each].changes_environment]

@@ -213,7 +213,7 @@ def test_several_machines_cannot_be_interrupted_while_they_are_stopped():
         assert upload.activate([machine] * 3, Mock())
     finally:
         signal.signal(signal.SIGINT, inherited)
-    assert protected == {"stop", "start", "await"}
+    assert protected == {"stop", "check", "start", "await"}
 
 
 def test_a_closed_pipe_on_windows_is_not_blamed_on_the_files():

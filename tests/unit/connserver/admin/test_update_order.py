@@ -343,6 +343,19 @@ def test_plugins_that_need_a_new_feature_follow_the_end_of_the_upgrade():
     assert actions.index(Action.RESTART) < actions.index(Action.FINISH) < actions.index(Action.PLUGINS)
 
 
+@pytest.mark.parametrize("machines", [1, 3])
+def test_harm_that_players_write_just_before_a_stop_keeps_the_previous_version(machines):
+    class LateHarm(Model):
+        def perform(self, step: Step) -> None:
+            require(step.action is not Action.CHECK or self.is_serving)
+            super().perform(step)
+
+    model = LateHarm(Case("upgraded", "none", 1, "same", 1, machines), {})
+    with pytest.raises(ClusterError, match="The previous version is serving"):
+        carry_out(decide(model.facts()), model, lambda text: None)
+    assert model.plugins == [0] and model.is_serving
+
+
 def test_a_stop_needs_all_machines():
     with pytest.raises(ClusterError, match="must stop all 3 machines"):
         decide([Facts(machines=3, old_runs_in_new=False, new_runs_in_old=False)] * 2)
