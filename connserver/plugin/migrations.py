@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from connserver.cluster.invisible_fields import advise_on_move
 from connserver.plugin.declarations import MigrationDeclaration
-from connserver.plugin.invisible_fields import advise_on_move
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.type_migrations import Conversions, Convert
 from connserver.protocol.objects import Object

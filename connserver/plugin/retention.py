@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from connserver.plugin.impacts import Impact
+from connserver.cluster.findings import Finding
 
 TEMPORARY_S: Final = 600.0
 """Rooms and instances that were kept no longer than this default can be deleted sooner without consent."""
@@ -35,11 +35,11 @@ class Retention(Struct, frozen=True):
         """Identifies the option across versions."""
         return f"{self.limits} {self.subject}"
 
-    def lowered_from(self, old: float, count: int) -> Impact:
+    def lowered_from(self, old: float, count: int) -> Finding:
         """Describe the change from a higher value."""
         is_temporary = self.limits in ("rooms", "instances") and old <= TEMPORARY_S
         text = f"Changing {self.option} from {old:.12g} to {self.value:.12g} {self.effect}."
-        return Impact(text, self.noun, count, deletes=not is_temporary)
+        return Finding("retention", "note" if is_temporary else "deletion", text, self.noun, count)
 
 
 def room_retention(kind: str, kept_s: float) -> Retention:

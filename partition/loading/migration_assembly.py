@@ -9,8 +9,8 @@ from zlib import crc32
 
 from msgspec.structs import force_setattr
 
+from connserver.cluster.invisible_fields import advise_on_move
 from connserver.plugin.imports.packages import preferring
-from connserver.plugin.invisible_fields import advise_on_move
 from connserver.plugin.registry import Plugin
 from connserver.plugin.type_migrations import TypeMigration
 from connserver.protocol.annotations import Member, Record, Type, read_annotation

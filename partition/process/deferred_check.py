@@ -6,10 +6,9 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from msgspec.structs import replace
-
 from connserver import telemetry
 from connserver.cluster.admin_api.plugins import DeferredFindings
+from connserver.cluster.findings import unaccepted
 from connserver.errors import PluginLoadError
 from partition.features.scheduling.rewrites import Rewrites
 from partition.versions.compatibility.scan import ScanResult
@@ -56,8 +55,6 @@ class DeferredCheck:
         self.findings = DeferredFindings(name, remaining=max(remaining, 1))
 
     def _conclude(self, result: ScanResult) -> None:
-        for impact in result.impacts:
-            if impact.harms:
-                log.error("plugins.harmful", reason=str(impact))
-        found = replace(self._plan, result=result).describe()
-        self.findings = DeferredFindings(found.name, impacts=found.impacts, invisible=found.invisible)
+        for finding in unaccepted(result.findings, deletion=True):
+            log.error("plugins.harmful", reason=str(finding))
+        self.findings = DeferredFindings(self._plan.name, findings=result.findings)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import random
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
@@ -53,7 +52,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
-from partition.testing.updates import Update, warn_only
+from partition.testing.updates import Update, warn_of_notes
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
 from partition.versions.impact.detached_worlds import remember_detached_worlds
 
@@ -377,11 +376,8 @@ class Cluster:
 
     def use(
         self, deployed: Deployment | PluginTable, *, delete_data: bool = False, allow_harm: bool = False
-    ) -> list[str]:
-        """Use other plugins; PluginLoadError, and nothing has changed, if a cluster would not go ahead.
-
-        Returns a warning for each stored field that they do not show any more.
-        """
+    ) -> None:
+        """Use other plugins; PluginLoadError, and nothing has changed, if a cluster would not go ahead."""
         former = self.deployed()
         running = self.plugins
         plugins = deployed.table if isinstance(deployed, Deployment) else deployed
@@ -393,10 +389,7 @@ class Cluster:
         self._deploy(deployed)
         try:
             scanned = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
-            for text in scanned.warnings:
-                warnings.warn(text, stacklevel=3)
-            for text in (*update.notes, *scanned.client_breaks):
-                warn_only(text)
+            warn_of_notes(scanned.findings)
         except (PluginLoadError, Warning):
             self._deploy(former)
             raise
@@ -408,7 +401,6 @@ class Cluster:
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return update.invisible
 
     def _await_rewrites(self, new: PluginTable) -> None:
         """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""

@@ -6,24 +6,27 @@ import warnings
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import chain
+from typing import Final
 
 from msgspec.structs import replace
 
+from connserver.cluster.findings import ROLLBACK_ADVICE, Finding, merged, unaccepted
 from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import ROLLBACK_ADVICE, deletions, totals
 from partition.declared.plugin_table import PluginTable
 from partition.group import Group
 from partition.versions.compatibility.declarations import Declarations, declarations_of
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.fixed_options import FixedOptions
 from partition.versions.compatibility.kept_speeds import speed_warnings
-from partition.versions.compatibility.objects import DELETES_VALUES
 from partition.versions.compatibility.round_trips import missing_migration
 from partition.versions.compatibility.scan import Scan, ScanResult
 from partition.versions.compatibility.stored_data import stored_data
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.impact.assess import assess
 from partition.versions.impact.outline import outline_of
+
+STRICT_CODES: Final = ("invisible", "map", "room", "retention", "speed")
+"""The notes whose warning a filter can turn into an error. Any other must not stop a harmless change."""
 
 
 class Update:
@@ -51,22 +54,22 @@ class Update:
                 counts[kind].update(by_schema)
         old = declarations_of(running)
         missing = filter(None, (missing_migration(running, new, name) for name in new.plugins))
-        self._doubts = [f"A rollback will be refused, because {each}." for each in missing]
-        self.invisible: list[str] = []
-        self.notes: list[str] = []
-        """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
         if remembered:
             old = old.with_history(Declarations.unpack(remembered))
-        self._scan = Scan(old, new, counts, is_rollback=is_rollback, tries_way_back=True)
+        self._scan = Scan(old, new, counts, is_rollback=is_rollback)
         outline = outline_of(new, chain.from_iterable(data.entities for data in stored))
-        self._impacts = [
-            impact
+        self._findings = [
+            finding
             for group, data in zip(groups, stored, strict=True)
-            for impact in assess(running, outline, data, group.store.snapshot())
+            for finding in assess(running, outline, data, group.store.snapshot())
         ]
         self._is_rollback = is_rollback
-        self._warnings = sorted({text for data in stored for text in speed_warnings(new, data.speeds)})
+        speeds = (text for data in stored for text in speed_warnings(new, data.speeds))
+        self._findings += [Finding("speed", "note", text) for text in speeds]
+        self._findings += [
+            Finding("way_back", "note", f"A rollback will be refused, because {each}.") for each in missing
+        ]
         self._values = [
             GroupValues(group.store, running, group.background_work.awaited.values) for group in groups
         ]
@@ -81,40 +84,29 @@ class Update:
             self._scan.test(values.remaining())
         result = self._scan.result()
         stores = [group.store for group in self._groups]
-        impacts = totals([*self._impacts, *(with_names(each, stores) for each in result.impacts)])
-        harms = [str(each) for each in impacts if each.harms]
-        if not delete_data:
-            deleted = deletions([*impacts, *result.dropped])
-            if deleted:
-                raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
-            harms += [f"{each.text}." for each in result.resets if not each.is_removed]
-        if harms and not allow_harm:
-            if self._is_rollback:
-                harms.append(ROLLBACK_ADVICE)
-            raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        harmless = [with_names(each, stores) for each in result.impacts if not each.harms]
-        self._doubts += [str(each) for each in harmless if each.asks]
-        self._doubts += [str(each) for each in result.dropped if DELETES_VALUES in each.text]
-        self.notes = [*(str(each) for each in harmless if not each.asks), *result.warnings]
-        self.invisible = [str(field) for field in result.invisible]
-        hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]
-        problems = [*hidden, *self._warnings]
-        self._add_doubts(problems or self.invisible or self.notes)
-        return replace(result, warnings=problems)
-
-    def _add_doubts(self, texts: list[str]) -> None:
-        """Append the doubts to the last of these warnings, if there is one.
-
-        Under an `error` filter, `pytest.warns` raises any warning that it does not expect. A separate one
-        would therefore fail a game's test whenever a release learns to find something new.
-        """
-        if self._doubts:
-            texts[-1:] = ["\n".join([*texts[-1:], *self._doubts])]
+        findings = merged([*self._findings, *(with_names(each, stores) for each in result.findings)])
+        if stops := unaccepted(findings, deletion=delete_data, harm=allow_harm):
+            options = {
+                "delete_data=True" if each.severity == "deletion" else "allow_harm=True" for each in stops
+            }
+            advice = [ROLLBACK_ADVICE] if self._is_rollback and "allow_harm=True" in options else []
+            remedy = f"To go ahead anyway, pass {' and '.join(sorted(options))}"
+            raise PluginLoadError("\n".join([*map(str, stops), *advice, remedy]))
+        return replace(result, findings=findings)
 
 
-def warn_only(text: str) -> None:
-    """Issue a warning that never becomes an error, which would stop a harmless change."""
+def warn_of_notes(findings: Sequence[Finding]) -> None:
+    """Issue one warning for all notes.
+
+    Under an `error` filter, `pytest.warns` raises any warning that it does not expect. A separate one would
+    therefore fail a game's test whenever a release learns to find something new.
+    """
+    notes = [each for each in findings if each.severity == "note" and each.code != "reset"]
+    if not notes:
+        return
     try:
-        warnings.warn(text, stacklevel=4)
+        warnings.warn("\n".join(map(str, notes)), stacklevel=4)
     except UserWarning as warning:
+        if any(each.code in STRICT_CODES for each in notes):
+            raise
         warnings.showwarning(warning, UserWarning, __file__, 0)

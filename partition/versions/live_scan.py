@@ -14,16 +14,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.plugins import ALL_HARM
+from connserver.cluster.findings import MAX_AFFECTED, Finding, merged, unaccepted
 from connserver.errors import PluginLoadError
 from connserver.limits import STALLED_LOAN_S
-from connserver.plugin.impacts import MAX_AFFECTED, Impact, totals
-from connserver.plugin.reset_fields import distinct
 from partition.declared.plugin_table import PluginTable
+from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.scan import Item, Scan, ScanResult, Scope
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.planning import PlannedChange
+from partition.versions.write_gate import WriteGate
 
 SLICE_S: Final = 0.005
 CATCH_UP_SLICE_S: Final = 0.02
@@ -47,13 +48,29 @@ class LiveScan:
         self._loop = asyncio.get_running_loop()
         self._report = report
         self._scan: Scan | None = None
+        self._gate: WriteGate | None = None
         self._is_cancelled = False
         self.tested = 0
 
     def cancel(self) -> None:
         """Stop watching, and end a thread that still asks for `batches`."""
         self._is_cancelled = True
+        self.close()
+
+    def close(self) -> None:
+        """Stop watching and refusing writes."""
         self.values.close()
+        if self._gate is not None:
+            self._gate.open()
+
+    def guard(self, dispatch: BaseDispatcher, accepted: Container[str], for_s: float) -> None:
+        """After `catch_up`, refuse the writes that `conclude` would object to, for at most this long."""
+        if self._gate is not None:  # the command has repeated the preload
+            self._gate.open()
+        if (scan := self._scan) is not None and ALL_HARM not in accepted:
+            self._gate = WriteGate(
+                dispatch, scan.scope, lambda items: _refused(scan.trial(items), accepted), for_s
+            )
 
     def batches(self, scope: Scope, snapshot: ImageSnapshot | None = None) -> Iterator[list[Item]]:
         """Yield all items of the scope, as they are now or in an earlier snapshot. Call it in a thread."""
@@ -83,11 +100,11 @@ class LiveScan:
 
     async def named(self, result: ScanResult) -> ScanResult:
         """Put players' names into a result."""
-        impacts = []
-        for impact in result.impacts:
-            impacts.append(with_names(impact, [self.values.store]))
+        findings = []
+        for finding in result.findings:
+            findings.append(with_names(finding, [self.values.store]))
             await asyncio.sleep(0)
-        return replace(result, impacts=impacts)
+        return replace(result, findings=findings)
 
     async def catch_up(self, plan: PlannedChange, table: PluginTable, *, is_last: bool) -> None:
         """Test what has been written since the dry run. Nothing is written between that and the return."""
@@ -116,38 +133,38 @@ class LiveScan:
         return True
 
     def conclude(
-        self, plan: PlannedChange, accepted: Container[str], items: Iterable[Item] = ()
+        self,
+        plan: PlannedChange,
+        accepted: Container[str],
+        items: Iterable[Item] = (),
+        recounted: Iterable[Finding] = (),
     ) -> PlannedChange:
         """Test the last items, and add what has been found since the dry run.
 
-        Raises PluginLoadError if the change does harm that is not `accepted`.
+        Raises PluginLoadError if the change needs a consent that is not among the `accepted` ones.
         """
         if self._scan is None:
             return plan
         self._scan.test(items)
-        early = plan.result
-        late = self._scan.findings()
-        known = {(each.text, each.noun): each for each in early.impacts}
-        added = [
-            _uncounted(with_names(each, [self.values.store]), known.get((each.text, each.noun)))
-            for each in late.impacts
+        early = {(each.key, each.noun): each for each in plan.result.findings}
+        late = [
+            _uncounted(with_names(each, [self.values.store]), early.get((each.key, each.noun)))
+            for each in merged([*self._scan.findings(), *recounted])
         ]
-        result = replace(
-            early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets)
-        )
-        refused = [str(each) for each in result.impacts if each.harms and each.text not in accepted]
-        refused += [
-            f"{each.text}." for each in result.resets if not (each.is_removed or each.key in accepted)
-        ]
-        if refused and ALL_HARM not in accepted:
+        findings = merged([*early.values(), *late])
+        if refused := _refused(findings, accepted):
             raise PluginLoadError(
-                "the game has written values since the check that the change would harm; correct that, or "
-                f"repeat it with --allow-harm. {' '.join(refused)}"
+                "the game has written values since the check that the change would harm or delete; correct "
+                f"that, or repeat it with --allow-harm or --yes. {' '.join(map(str, refused))}"
             )
-        return replace(plan, result=result)
+        return replace(plan, result=replace(plan.result, findings=findings))
 
 
-def _uncounted(late: Impact, early: Impact | None) -> Impact:
+def _refused(findings: Iterable[Finding], accepted: Container[str]) -> list[Finding]:
+    return unaccepted((each for each in findings if each.key not in accepted), harm=ALL_HARM in accepted)
+
+
+def _uncounted(late: Finding, early: Finding | None) -> Finding:
     """Count each object once, however often it was written. Beyond those that are listed, that is unknown."""
     if early is None:
         return replace(

@@ -12,14 +12,13 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from connserver.cluster.findings import Finding
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.active_settings import active_config
 from connserver.config.plugin_manifest import read_manifest
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS
-from connserver.plugin.impacts import Impact
 from connserver.plugin.package import pack
-from connserver.plugin.reset_fields import ResetField
 from connserver.system import IMPORT_TIME_FACTOR
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
@@ -27,7 +26,6 @@ from partition.loading.changed_rules import client_notes
 from partition.objects.store import Store
 from partition.objects.tables.bulk_load import BulkLoad
 from partition.versions.compatibility.declarations import Declarations, declarations_of
-from partition.versions.compatibility.scan import ScanResult
 from partition.versions.dry_load import lacks_migrations, needed_features
 from partition.versions.loading import DEFAULT_HANDLER_TIMEOUT_MS, PluginLoader
 from partition.versions.plugin_set import (
@@ -41,7 +39,7 @@ from partition.versions.plugin_set import (
 from partition.versions.repairs import (
     check_offline,
     check_repaired,
-    check_stored,
+    check_start,
     declarations_before,
     with_folders,
 )
@@ -65,6 +63,7 @@ class Findings(Struct, kw_only=True):
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
     * `start_refusal`: why workers would not load them as their last resort.
     * `loaded_folders`: those that workers would load instead of a backup's plugins; see `backup_start`.
+    * `of_data`: what the plugins would do to the game data, group by group.
     """
 
     stored_loads: bool = True
@@ -78,8 +77,7 @@ class Findings(Struct, kw_only=True):
     refusal: str = ""
     start_refusal: str = ""
     loaded_folders: list[str] = []
-    impacts: list[Impact] = []
-    resets: list[ResetField] = []
+    of_data: list[Finding] = []
 
 
 class Rehearser:
@@ -128,7 +126,9 @@ class Rehearser:
             self.findings.notes = list(client_notes(running, stored.chosen_levels))
         try:
             if running is not None and self._is_upgrade:
-                self._add_result(check_stored(objects(), stored, running))
+                # The code is the same, so any difference comes from this release or its libraries.
+                old = Declarations.unpack(stored.declarations)
+                self.findings.of_data += check_start(objects(), stored, running, old).findings
             if self._game is not None:
                 self._check(group, objects, stored, running, self._game)
         except PluginLoadError as error:
@@ -144,10 +144,6 @@ class Rehearser:
                 if text not in findings.stored_refusals:
                     findings.stored_refusals.append(text)
             return None
-
-    def _add_result(self, result: ScanResult) -> None:
-        self.findings.impacts += result.impacts
-        self.findings.resets += result.resets
 
     def _run_probe(self, probe: Probe, stored: PluginSet) -> None:
         copies = [copy for pair in self._loader.staged(stored, self._code) for copy in pair if copy]
@@ -198,7 +194,7 @@ class Rehearser:
         known = {each.digest for plugin in kept.plugins for each in (plugin.chosen, plugin.previous) if each}
         is_rollback = all(plugin.chosen.digest in known for plugin in wanted.plugins)
         running = running or PluginTable()
-        self._add_result(check_offline(objects(), stored, running, old, table, is_rollback=is_rollback))
+        findings.of_data += check_offline(objects(), stored, running, old, table, is_rollback=is_rollback)
         if not findings.stored_loads:
             self._check_start(kept, objects(), game)
 

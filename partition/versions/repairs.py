@@ -10,6 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.findings import Finding, merged, unaccepted
 from connserver.errors import BlockedPlugin, MissingLibrary, PluginLoadError
 from connserver.plugin.package import pack
 from partition.declared.plugin_table import PluginTable
@@ -25,7 +26,7 @@ from partition.versions.dry_load import lacks_migrations
 from partition.versions.impact.assess import assess
 from partition.versions.impact.census import Census
 from partition.versions.impact.outline import outline_of
-from partition.versions.impact.retentions import refuse_lowered_retentions
+from partition.versions.impact.retentions import lowered_known_retentions
 from partition.versions.loading import PluginLoader
 from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
 from partition.versions.staging import with_source_path
@@ -114,7 +115,7 @@ def check_offline(
     new: PluginTable,
     *,
     is_rollback: bool = False,
-) -> ScanResult:
+) -> list[Finding]:
     """Make the check of a reload for all plugins at once, on a copy of a group. Raises PluginLoadError.
 
     `running` is empty if the `stored` plugins cannot be loaded.
@@ -123,40 +124,33 @@ def check_offline(
     data = stored_data(store, running, remembered=stored.fixed, now=time.time())
     data.refuse_changed_options(new)
     result = _test_values(Scan(old, new, data.counts, is_rollback=is_rollback), store, running)
-    impacts = assess(running, outline_of(new, data.entities), data, store.snapshot())
-    return replace(result, impacts=[*result.impacts, *impacts])
+    return [*result.findings, *assess(running, outline_of(new, data.entities), data, store.snapshot())]
 
 
-def check_stored(store: Store, stored: PluginSet, table: PluginTable) -> ScanResult:
-    """Compare a group's own plugins with what it remembers of them. Raises PluginLoadError.
-
-    The code is the same, so any difference comes from this release or its libraries.
-    """
-    refuse_changed_options(table, stored.fixed, store.counts(), time.time())
-    refuse_lowered_retentions(table, stored.fixed, Census(store.snapshot()))
-    scan = Scan(Declarations.unpack(stored.declarations), table, store.counts())
-    return _test_values(scan, store, PluginTable())
+def check_start(store: Store, plugin_set: PluginSet, table: PluginTable, old: Declarations) -> ScanResult:
+    """Check the plugins with which a group would start, while no version runs. Raises PluginLoadError."""
+    refuse_changed_options(table, plugin_set.fixed, store.counts(), time.time())
+    lowered = lowered_known_retentions(table, plugin_set.fixed, Census(store.snapshot()))
+    result = _test_values(Scan(old, table, store.counts()), store, PluginTable())
+    return replace(result, findings=merged([*result.findings, *lowered]))
 
 
 def _test_values(scan: Scan, store: Store, running: PluginTable) -> ScanResult:
     with closing(GroupValues(store, running)) as values:
         scan.test(values.all(scan.scope))
     result = scan.result()
-    return replace(result, impacts=[*(with_names(each, [store]) for each in result.impacts), *result.dropped])
+    return replace(result, findings=[with_names(each, [store]) for each in result.findings])
 
 
 def check_repaired(repaired: PluginSet, table: PluginTable, store: Store, old: Declarations) -> PluginSet:
     """Return the set to store. Raises PluginLoadError for whatever needs consent in a reload."""
-    refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
-    refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot()))
     table.refuse_unreadable(store)
-    result = _test_values(Scan(old, table, store.counts()), store, PluginTable())
-    # The counts are lower bounds, because the store has only one group, or a part of a backup.
-    losses = [str(replace(each, is_partial=True)) for each in result.impacts if each.harms]
-    losses += [str(each) for each in result.dropped if not each.harms]
-    losses += [each.text for each in result.resets]
-    if losses:
-        listed = "".join(f"\n  {loss}" for loss in losses)
+    result = check_start(store, repaired, table, old)
+    # No version can be kept for a rollback, so what a migration or a reset discards is gone for good.
+    discarded = [each for each in result.findings if each.code in ("dropped", "reset")]
+    if losses := dict.fromkeys([*unaccepted(result.findings), *discarded]):
+        # The counts are lower bounds, because the store has only one group, or a part of a backup.
+        listed = "".join(f"\n  {replace(loss, is_partial=True)}" for loss in losses)
         raise PluginLoadError(
             "the edited plugins: they would change stored data, and a start cannot ask for consent. Keep "
             "only the edits that make them load, and reload the others once the game runs:" + listed

@@ -188,7 +188,8 @@ def test_an_upgrade_lists_the_edits_before_it_stops_anything(game: Game, tmp_pat
     assert pids(cluster) == before
 
     (game.folder / "main.py").write_text(edited)
-    succeed(cluster, "plugin", "reload", "game")
+    # The last release's workers do not say whether an edited migration is a harm, so it counts as one.
+    succeed(cluster, "plugin", "reload", "game", *["--allow-harm"] * (game.case is CASES["editions"]))
     succeed(cluster, "upgrade", "--yes")
     game.case.check(cluster)
     status, output = attempt(cluster, "plugin", "rollback", "game")

@@ -14,6 +14,7 @@ from connserver.admin.plugins import rollout
 from connserver.admin.plugins.consent import ConsentMissing
 from connserver.admin.plugins.operations import attach_plugin, check_reload, reload_plugin, roll_back_plugin
 from connserver.admin.plugins.rollback_target import AmbiguousRollback
+from connserver.cluster.findings import unaccepted
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import named_id
 from partition.process.deferred_check import DeferredCheck
@@ -65,7 +66,7 @@ def test_the_switch_follows_a_sample_but_all_harm_is_reported_and_stays_stored(a
     report = roll_back_plugin(admin, "mine", allow_harm=True, approve=approve)
     assert not report.invisible, "only the sample cannot rule out that a readable cart has wheels"
     (harm,) = report.harms
-    (sampled,) = approve.call_args.args[0].harms
+    (sampled,) = unaccepted(approve.call_args.args[0].findings)
     assert sampled.count < harm.count == len(harm.affected) == CARTS
     assert "at least" not in harm.text
     roll_back_plugin(admin, "mine")
@@ -80,7 +81,7 @@ def test_the_check_is_complete_unless_the_operator_accepts_the_offer(admin, monk
     offer.assert_called_once_with(CARTS)
     approve = Mock()
     roll_back_plugin(admin, "mine", approve=approve, switch_at_once=lambda objects: True)
-    assert "at least" in approve.call_args.args[0].harms[0].text
+    assert "at least" in approve.call_args.args[0].describe_losses()[0]
 
 
 @with_gold_in_all_carts

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.host.database import existing_database
-from connserver.admin.plugins.rehearsal import Rehearsal, risks_of, run_rehearsal
+from connserver.admin.plugins.consent import Risks
+from connserver.admin.plugins.rehearsal import Rehearsal, run_rehearsal
+from connserver.cluster.findings import merged
 from connserver.cluster.release import release
 from connserver.config.serialization import to_text
 from connserver.errors import ClusterError
@@ -45,7 +47,7 @@ def check_running_plugins(
             "reload`, and upgrade again, which may find more"
         )
         raise ClusterError("\n".join([f"{heading}, so nothing was changed:", *refusals, remedy]))
-    risks = risks_of(findings)
+    risks = Risks(merged(findings.of_data))
     if risks.missing_flags():
         heading = f"version {release()} would read some game data differently"
         remedy = "Reload corrected plugins and upgrade again, or accept that with --allow-harm"

@@ -1,7 +1,4 @@
-"""Decides which consent a plugin change needs, for commands, the console and `dev` alike.
-
-A deletion needs `yes`, and harm needs `allow_harm`. Either accepts the reset of a transient field.
-"""
+"""Asks for the consent that a plugin change needs, in the words of commands, the console and `dev`."""
 
 from __future__ import annotations
 
@@ -10,9 +7,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.findings import ROLLBACK_ADVICE, Finding, unaccepted
 from connserver.errors import ClusterError
-from connserver.plugin.impacts import ROLLBACK_ADVICE
-from connserver.plugin.reset_fields import ResetField
 
 UNCHANGED: Final = "; nothing was changed"
 """The end of the message of an error that left all groups as they were."""
@@ -33,7 +29,7 @@ class ConsentMissing(ClusterError):
 
 
 class Harm(AdminRecord):
-    """A harmful `Impact` as operators see it. `text` has the count, the remedy and an example."""
+    """A harmful `Finding` as operators see it. `text` has the count, the remedy and an example."""
 
     text: str
     count: int
@@ -48,33 +44,21 @@ class Harm(AdminRecord):
 
 @dataclass(frozen=True, slots=True)
 class Risks:
-    """What an operator must know before the first group switches.
+    """The findings that an operator must know before the first group switches."""
 
-    `doubts` are invisible values and the like. Only somebody at a terminal is asked about these.
-    """
-
-    deletes: Sequence[str] = ()
-    resets: Sequence[ResetField] = ()
-    harms: Sequence[Harm] = ()
-    client_breaks: Sequence[str] = ()
-    doubts: Sequence[str] = ()
+    findings: Sequence[Finding] = ()
     is_rollback: bool = False
 
     def missing_flags(self, *, yes: bool = False, allow_harm: bool = False) -> list[str]:
         """Return the flags that the change needs besides these."""
-        flags = []
-        if self.deletes and not yes:
-            flags.append(YES)
-        resets_kept_field = any(not reset.is_removed for reset in self.resets)
-        has_unaccepted_reset = resets_kept_field and not yes
-        if (self.harms or has_unaccepted_reset) and not allow_harm:
-            flags.append(ALLOW_HARM)
-        return flags
+        missing = unaccepted(self.findings, deletion=yes, harm=allow_harm)
+        needed = {YES if each.severity == "deletion" else ALLOW_HARM for each in missing}
+        return [flag for flag in (YES, ALLOW_HARM) if flag in needed]
 
     def describe_losses(self) -> list[str]:
-        """Return a sentence for each reset, deletion and harm."""
-        losses = [*(f"{reset.text}." for reset in self.resets), *self.deletes, *map(str, self.harms)]
-        if self.is_rollback and self.harms:
+        """Return a sentence for each finding that needs consent."""
+        losses = [str(Harm(str(each), each.count, each.affected)) for each in unaccepted(self.findings)]
+        if self.is_rollback and unaccepted(self.findings, deletion=True):
             losses.append(ROLLBACK_ADVICE)
         return losses
 

@@ -7,16 +7,16 @@ and one that harms it needs `allow_harm`, unless `approve` obtains the consent.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from msgspec import UNSET, UnsetType, field
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.plugins.change import Change, all_groups, parse_groups
-from connserver.admin.plugins.consent import Approve, Harm, require_consent
+from connserver.admin.plugins.consent import Approve, Harm, Risks, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
 from connserver.admin.plugins.retries import with_retries
 from connserver.admin.plugins.rollback_target import Choose
@@ -30,9 +30,10 @@ from connserver.cluster.admin_api.plugins import (
     QuarantinedMethod,
     QuarantineReleased,
     ReleaseQuarantine,
+    ResetFieldRow,
 )
+from connserver.cluster.findings import Finding
 from connserver.errors import ClusterError
-from connserver.plugin.reset_fields import ResetField
 
 
 class PluginListing(ClusterPlugins):
@@ -42,7 +43,10 @@ class PluginListing(ClusterPlugins):
 
 
 class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
-    """A `Rollout` as operators see it. A dry run has the action "check" and no `way_back`."""
+    """A `Rollout` as operators see it. A dry run has the action "check" and no `way_back`.
+
+    The lists are filters on its findings.
+    """
 
     action: str
     plugin: str
@@ -53,13 +57,15 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
     way_back: str | UnsetType = UNSET
     took_ms: int
     invisible: list[InvisibleFieldRow]
-    resets: list[ResetField] = field(default_factory=list)
+    resets: list[ResetFieldRow] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     deletes: list[str] = field(default_factory=list)
     """Sentences about the stored data that the change deletes."""
     harms: list[Harm] = field(default_factory=list)
-    """Their sentences are also among the `warnings`."""
+    """Their sentences are also among the `warnings` or `client_breaks`."""
     client_breaks: list[str] = field(default_factory=list)
+    verdict: str | UnsetType = UNSET
+    """For a dry run: whether the change is possible, or which consent it needs."""
 
 
 @operation("plugin.list", VIEWER, Effect.READS)
@@ -133,7 +139,7 @@ def check_reload(
     if complete:
         change = dataclasses.replace(change, depth="full")
     rollout = roll_out(admin, change, _selection(admin, groups), dry_run=True, show=show)
-    return replace(_report("check", rollout), way_back=UNSET)
+    return replace(_report("check", rollout), way_back=UNSET, verdict=Risks(rollout.findings).verdict())
 
 
 @operation("plugin.rollback", OPERATOR, Effect.DISRUPTS)
@@ -199,6 +205,8 @@ def _selection(admin: Admin, groups: str) -> list[int] | None:
 
 
 def _report(action: str, rollout: Rollout) -> ChangeReport:
+    findings = rollout.findings
+    others = [each for each in findings if each.code not in ("invisible", "reset", "client")]
     return ChangeReport(
         action=action,
         plugin=rollout.name,
@@ -208,10 +216,25 @@ def _report(action: str, rollout: Rollout) -> ChangeReport:
         same=rollout.skipped_groups,
         way_back=rollout.rollback_problem,
         took_ms=rollout.took_ms,
-        invisible=[InvisibleFieldRow(**invisible.row()) for invisible in rollout.invisible],
-        deletes=list(rollout.risks.deletes),
-        resets=list(rollout.risks.resets),
-        harms=list(rollout.risks.harms),
-        client_breaks=list(rollout.risks.client_breaks),
-        warnings=[*rollout.impacts, *rollout.warnings],
+        invisible=invisible_rows(findings),
+        deletes=[str(each) for each in findings if each.severity == "deletion"],
+        resets=[
+            ResetFieldRow(each.lost.kind, each.lost.field, each.text[:-1], each.severity == "note")
+            for each in findings
+            if each.code == "reset" and each.lost
+        ],
+        harms=[Harm(str(each), each.count, each.affected) for each in findings if each.severity == "harm"],
+        client_breaks=[each.text for each in findings if each.code == "client"],
+        warnings=[str(each) for each in others if each.severity != "deletion"],
     )
+
+
+def invisible_rows(findings: Iterable[Finding]) -> list[InvisibleFieldRow]:
+    """Select the stored data that becomes invisible, for `--json`."""
+    return [
+        InvisibleFieldRow(
+            **asdict(each.lost), objects=None if each.is_partial else each.count, text=str(each)
+        )
+        for each in findings
+        if each.code == "invisible" and each.lost
+    ]

@@ -22,12 +22,9 @@ from msgspec import Struct
 
 from connserver import system
 from connserver.admin.plugins.check import LOAD_TIMEOUT_S
-from connserver.admin.plugins.consent import Harm, Risks
 from connserver.cluster.messages import Image
 from connserver.config.serialization import from_text
 from connserver.errors import ClusterError, ConnServerError
-from connserver.plugin.impacts import deletions, totals
-from connserver.plugin.reset_fields import distinct
 from partition.interface.rehearsal import Findings, rehearse, try_start
 
 PROBE: Final = Path(__file__).with_name("probe.py")
@@ -84,13 +81,6 @@ def run_rehearsal(
     if process.returncode != REPORTED_STATUS:
         reason = f"the check ended with {system.describe_exit(process.returncode)}; its last output: {reason}"
     raise ClusterError(f"the plugins could not be checked against the game data: {reason}")
-
-
-def risks_of(findings: Findings) -> Risks:
-    """Return what needs the operator's consent."""
-    impacts = totals(findings.impacts)
-    harms = [Harm(str(each), each.count, each.affected) for each in impacts if each.harms]
-    return Risks(deletions(impacts), distinct(findings.resets), harms)
 
 
 def passes_probe(python: str | Path, subject: str, names: Iterable[str | Path]) -> bool:

@@ -26,12 +26,12 @@ from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.output import console, echo, json_option, print_json, words
 from connserver.cli.screen import as_typed
 from connserver.cli.web_console import free_address
+from connserver.cluster.admin_api.plugins import InvisibleFieldRow
 from connserver.cluster.messages import ProcessRecord
 from connserver.devtools.debugger import Debugger
 from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sources
 from connserver.devtools.reloader import ROLLBACK_WORD, TASK_MODULES, Reloader
 from connserver.errors import ClusterError
-from connserver.plugin.invisible_fields import InvisibleField
 from connserver.runtime.overlay_files import UNLOCK_PATH, OverlayFiles
 
 if TYPE_CHECKING:
@@ -288,16 +288,16 @@ class DevReporter(TerminalReporter):
         else:
             echo(text)
 
-    def invisible(self, fields: Sequence[InvisibleField]) -> None:
+    def invisible(self, fields: Sequence[InvisibleFieldRow]) -> None:
         """Print which stored data a reload has made invisible, and offer a rollback at a terminal."""
         if not self._is_up:
             self._deferred_output.append(partial(self.invisible, fields))
             return
         if self._as_json:
-            print_json({"invisible": [field.row() for field in fields]}, pretty=False)
+            print_json({"invisible": list(fields)}, pretty=False)
             return
         for field in fields:
-            console().print(words(str(field), STYLES["warning"]), soft_wrap=True)
+            console().print(words(field.text, STYLES["warning"]), soft_wrap=True)
         if can_answer():
             echo(
                 f"To keep it invisible, do nothing. Otherwise type {ROLLBACK_WORD} and press Enter: the "

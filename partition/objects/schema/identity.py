@@ -12,6 +12,7 @@ from zlib import crc32
 from msgspec import Struct
 
 from connserver.plugin.migrations import DeclaredMigration
+from partition.objects.schema.digests import digest_of
 
 RENAMING: Final = "the renaming or dropping of fields"
 """The title of every migration that computes nothing."""
@@ -20,15 +21,22 @@ RENAMING: Final = "the renaming or dropping of fields"
 class Identity(Struct, frozen=True, array_like=True):
     """`title` survives a correction of the migration. Its `fingerprint` survives a new function name.
 
-    The fingerprint is 0 for native code, which cannot be inspected.
+    The fingerprint is 0 for native code, which cannot be inspected. It misses some edits, but stored data
+    has it. The `digest` misses none, and is 0 if it is unknown; see `digest_of`.
     """
 
     title: str
     fingerprint: int
+    digest: int = 0
+
+    def differs_from(self, other: Identity) -> bool:
+        """Whether they are known to have different code."""
+        has_digests = self.digest != 0 and other.digest != 0
+        return self.fingerprint != other.fingerprint or (has_digests and self.digest != other.digest)
 
     def is_same_as(self, other: Identity) -> bool:
-        """Whether both are known to have the same code."""
-        return self.fingerprint != 0 and self.fingerprint == other.fingerprint
+        """Whether both can be inspected, and no difference shows."""
+        return self.fingerprint != 0 and not self.differs_from(other)
 
 
 def identity_of(step: Callable[..., Any]) -> Identity:
@@ -36,12 +44,14 @@ def identity_of(step: Callable[..., Any]) -> Identity:
     if str(getattr(step, "__module__", "")).startswith("partition.native."):
         return Identity("a native function", 0)
     if not isinstance(step, DeclaredMigration):
-        return Identity(f"the function {getattr(step, '__name__', '')}", fingerprint_of(step))
+        return Identity(
+            f"the function {getattr(step, '__name__', '')}", fingerprint_of(step), digest_of(step)
+        )
     title = RENAMING
     if step.converts:
         title = f"the conversion of {', '.join(sorted(step.converted))}"
     content = (tuple(step.moved.items()), step.dropped, tuple(step.converted.items()))
-    return Identity(title, fingerprint_of(content))
+    return Identity(title, fingerprint_of(content), digest_of(content))
 
 
 def fingerprint_of(function: object) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Container, Iterator
 
 from msgspec import Struct
 
+from connserver.cluster.findings import Finding
 from partition.versions.compatibility.containers import ShapeComparer
 from partition.versions.compatibility.declarations import Declarations, Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
@@ -21,7 +22,7 @@ class Comparison(Struct, frozen=True):
 
     kinds: dict[str, list[Difference]]
     handlers: dict[str, list[Difference]]
-    client_breaks: list[str]
+    client_breaks: list[Finding]
 
 
 def compare(old: Declarations, new: Declarations) -> Comparison:
@@ -70,10 +71,12 @@ def _retargeted(old: Declared, new: Declared, kinds: Container[str]) -> Iterator
         yield Difference(Effect.MISREADS, Place(), change, "keep it, and add another handler")
 
 
-def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
+def _broken_requests(old: Declarations, new: Declarations) -> Iterator[Finding]:
+    """Removing a method or limiting its values shuts clients out on purpose. Any other break is a harm."""
     for name, declared in old.sent.items():
         if name not in new.sent:
-            yield f"Released clients can no longer call {name}. Keep the method until they have updated."
+            text = f"Released clients can no longer call {name}. Keep the method until they have updated."
+            yield Finding("client", "note", text)
             continue
         method = new.sent[name]
         for each in _differences(declared, method):
@@ -83,7 +86,9 @@ def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
                 remedy = each.remedy
                 if "converted=" in remedy:  # conversions never run on what clients send
                     remedy = "accept both forms until they have updated"
-                yield f"Released clients may fail to call {name}: {each.change}. To prevent that, {remedy}."
+                text = f"Released clients may fail to call {name}: {each.change}. To prevent that, {remedy}."
+                is_limit = each.effect in (Effect.LIMITS, Effect.UNLISTED)
+                yield Finding("client", "note" if is_limit else "harm", text)
 
 
 def _is_untyped_reply(received: Declared) -> bool:
@@ -91,8 +96,11 @@ def _is_untyped_reply(received: Declared) -> bool:
     return result is not None and ANY in result.shape.options
 
 
-def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
-    """Clients are expected to tolerate further fields and enum members, but not replaced ones."""
+def _broken_updates(old: Declarations, new: Declarations) -> Iterator[Finding]:
+    """Clients are expected to tolerate further fields and enum members, but not replaced ones.
+
+    The server cannot know whether they have been updated, so these are notes.
+    """
     for name, before in old.received.items():
         after = new.received.get(name)
         if after is None or _is_untyped_reply(before) or _is_untyped_reply(after):
@@ -107,7 +115,8 @@ def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
             if each.effect is Effect.MISREADS or str(each.place) in with_new_members
         }
         if places:
-            yield (
+            text = (
                 f"Released clients may misread {name}, because {', '.join(sorted(places))} changes or is "
                 "removed. Update them first."
             )
+            yield Finding("client", "note", text)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from connserver.plugin.invisible_fields import advise_on_move
+from connserver.cluster.invisible_fields import advise_on_move
 from connserver.protocol.plain_values import plain_set
 from partition.kernel.handlers.arguments import RESULT
 from partition.versions.compatibility.declarations import GAME_CODE

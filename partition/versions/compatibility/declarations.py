@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import typing
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum
 from types import UnionType
@@ -43,6 +43,7 @@ from connserver.protocol.records import pack_record
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import DurableFunction, Method
+from partition.objects.schema.digests import digest_of
 from partition.objects.schema.former_forms import FormerForms, Step, enum_of, stored_values
 from partition.objects.schema.identity import Identity, fingerprint_of
 from partition.objects.schema.kinds import REQUIRED, Field, Kind
@@ -63,7 +64,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `schema`, `transients`, `sensitive`: those of a kind. `steps` describes its declared migrations.
     * `identities`, `readable_schemas` and the packed `defaults`: see `Kind`. They are empty if unknown.
     * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
-    * `factories`: by "CLASS.MEMBER", the `repr` of the plain collection that a `default_factory` makes.
+    * `factories`: by "CLASS.MEMBER", the `repr` of the collection or record that a `default_factory` makes.
     * `role`: whether a kind is the game's own, a built-in part's, or a part's with nothing worth keeping.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
@@ -95,7 +96,8 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
 
     `migrations` describes the type migrations that the plugins declare. The `reverted` plugins have
     undone some. `conversions` has the member and the fingerprint of each of their functions, and
-    `undone_conversions` those of other versions that are applied backwards.
+    `undone_conversions` those of other versions that are applied backwards. `digests` and `undone_digests`
+    have their digests instead; see `Identity`.
     """
 
     kinds: dict[str, Declared] = {}
@@ -108,11 +110,15 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
     reverted: tuple[str, ...] = ()
     conversions: tuple[tuple[str, int], ...] = ()
     undone_conversions: tuple[tuple[str, int], ...] = ()
+    digests: tuple[tuple[str, int], ...] = ()
+    undone_digests: tuple[tuple[str, int], ...] = ()
 
     def redefined_since(self, old: Declarations) -> list[str]:
         """Return the members that a rolled-back version has converted with another function."""
         undone = {member for member, _ in old.undone_conversions}
         added = set(self.conversions) - {*old.conversions, *old.undone_conversions}
+        if old.undone_digests:
+            added |= set(self.digests) - {*old.digests, *old.undone_digests}
         return sorted(undone.intersection(member for member, _ in added))
 
     def is_unchanged(self, now: Declared, was: Declared, old: Declarations) -> bool:
@@ -123,11 +129,13 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
         if replace(now, **history, **schemas) != was:
             return False
         for schema, identity in now.identities.items():
-            if schema not in was.identities or not identity.is_same_as(was.identities[schema]):
+            if not identity.digest or identity != was.identities.get(schema):
                 return False
         if not any(slot.conversions or slot.shape.has_migrations for slot in now.shape.slots.values()):
             return True
-        return self.conversions == old.conversions and self.undone_conversions == old.undone_conversions
+        if not all(digest for _, digest in self.digests):
+            return False
+        return self.digests == old.digests and self.undone_digests == old.undone_digests
 
     def packed(self) -> bytes:
         """Return what a group remembers for later changes, or nothing if that is too large."""
@@ -186,6 +194,8 @@ def declarations_of(table: PluginTable) -> Declarations:
     for name, each in methods.items():
         received[f"the reply of {name}"] = _Describer(table, each.plugin, "received").reply(each.signature)
     all_forms = table.former_forms.values()
+    own = [each for forms in all_forms for of_type in forms.own.values() for each in of_type]
+    undone = [each for forms in all_forms for each in forms.used]
     return Declarations(
         kinds={kind.name: _Describer(table, kind.plugin, "field").kind(kind) for kind in kinds},
         handlers={
@@ -200,19 +210,23 @@ def declarations_of(table: PluginTable) -> Declarations:
         reverted=tuple(
             name for name, forms in table.former_forms.items() if forms.used or forms.restores_names
         ),
-        conversions=_conversions(each for forms in all_forms for own in forms.own.values() for each in own),
-        undone_conversions=_conversions(each for forms in all_forms for each in forms.used),
+        conversions=_conversions(own, fingerprint_of),
+        undone_conversions=_conversions(undone, fingerprint_of),
+        digests=_conversions(own, digest_of),
+        undone_digests=_conversions(undone, digest_of),
     )
 
 
-def _conversions(migrations: Iterable[TypeMigration]) -> tuple[tuple[str, int], ...]:
+def _conversions(
+    migrations: Iterable[TypeMigration], checksum: Callable[[object], int]
+) -> tuple[tuple[str, int], ...]:
     """A rename without a function counts too, because its correction may add one."""
     conversions = set()
     for migration in migrations:
         old_names = {new: old for old, new in migration.renamed.items()}
         for member in old_names.keys() | migration.converted.keys():
             convert, _ = migration.converted.get(member, (None, None))
-            conversions.add((f"{migration.name}.{member}", fingerprint_of((old_names.get(member), convert))))
+            conversions.add((f"{migration.name}.{member}", checksum((old_names.get(member), convert))))
     return tuple(sorted(conversions))
 
 
@@ -273,7 +287,10 @@ class _Describer:
 
     def handler(self, signature: Signature) -> Declared:
         targets = self._table.kinds.names_of(signature.me) if signature.me else ()
-        return Declared(self._plugin, self.shape(signature.record), targets=targets, is_open=signature.rest)
+        shape = self.shape(signature.record)
+        return Declared(
+            self._plugin, shape, targets=targets, is_open=signature.rest, factories=self._factories
+        )
 
     def request(self, method: Method) -> Declared:
         """Describe what a client sends to a method or with a join."""
@@ -360,7 +377,7 @@ class _Describer:
 
     def _record(self, record: Record) -> Shape:
         slots = {member.name: self._slot(member) for member in record.members}
-        if self._use == "field":
+        if self._use in ("field", "argument"):
             self._note_factories(record)
         if self._use != "received":
             for name in self._forms.restored(record):
@@ -373,7 +390,8 @@ class _Describer:
 
     def _note_factories(self, record: Record) -> None:
         for member in record.members:
-            if member.factory and any(isinstance(each, ListOf | MapOf) for each in options_of(member.type)):
+            is_compound = any(isinstance(each, ListOf | MapOf | Record) for each in options_of(member.type))
+            if member.factory and is_compound:
                 with suppress(Exception):  # it is the game's code, and may work only in a handler
                     made = to_plain(member.factory())
                     if made == to_plain(member.factory()):

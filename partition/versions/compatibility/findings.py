@@ -1,16 +1,16 @@
-"""`Findings`: counts the objects and the pending work that a scan finds harmed."""
+"""`Tally`: counts the objects and the pending work that a scan finds harmed."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from connserver.plugin.impacts import MAX_AFFECTED, Impact
+from connserver.cluster.findings import MAX_AFFECTED, Code, Finding, Severity
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.objects import copied
 from connserver.protocol.plain_values import to_plain
@@ -21,39 +21,41 @@ from partition.versions.compatibility.differences import HARMFUL, SILENT, Differ
 from partition.versions.compatibility.shapes import values_at
 
 
-class Findings:
-    """Its impacts name objects by ID; `with_names` replaces those with players' names."""
+class Tally:
+    """Its findings name objects by ID; `with_names` replaces those with players' names."""
 
     def __init__(self) -> None:
-        self._counts: Counter[Impact] = Counter()
-        self._examples: dict[Impact, str] = {}
-        self._affected: defaultdict[Impact, dict[str, None]] = defaultdict(dict)
+        self._counts: Counter[Finding] = Counter()
+        self._examples: dict[Finding, str] = {}
+        self._affected: defaultdict[Finding, dict[str, None]] = defaultdict(dict)
+
+    @contextmanager
+    def aside(self) -> Iterator[None]:
+        """Start from nothing, and afterwards forget what was added meanwhile."""
+        kept = vars(self).copy()
+        vars(self).update(vars(Tally()))
+        try:
+            yield
+        finally:
+            vars(self).update(kept)
 
     def add(
-        self, text: str, noun: str, oid: int, detail: str = "", *, harms: bool = True, asks: bool = False
+        self, code: Code, text: str, noun: str, oid: int, detail: str = "", *, severity: Severity = "harm"
     ) -> None:
         """Count a value of the object `oid`. `detail` follows that object's name in the example."""
-        key = Impact(text, noun, 0, harms=harms, asks=asks and not harms)
+        key = Finding(code, severity, text, noun)
         self._counts[key] += 1
-        if harms and oid and len(self._affected[key]) < MAX_AFFECTED:
+        if severity == "harm" and oid and len(self._affected[key]) < MAX_AFFECTED:
             self._examples.setdefault(key, detail)
             self._affected[key][format_oid(oid)] = None
 
-    def add_trip(self, texts: Iterable[str], noun: str, oid: int) -> None:
-        """Count the problems of a round trip, which only a sample of the values makes."""
-        for text in texts:
-            key = Impact(text, noun, 0, is_partial=True, asks=True)
-            self._counts[key] += 1
-            if oid and not self._affected[key]:
-                self._affected[key][format_oid(oid)] = None
-
-    def impacts(self, sampled: Container[str]) -> list[Impact]:
-        """Return what has been counted. The counts of the `sampled` nouns are lower bounds."""
+    def findings(self, sampled: Container[str]) -> list[Finding]:
+        """Return what has been counted. Only a sample makes round trips, or has the `sampled` nouns."""
         return [
             replace(
                 key,
                 count=count,
-                is_partial=key.is_partial or key.noun in sampled,
+                is_partial=key.noun in sampled or (key.code, key.severity) == ("way_back", "harm"),
                 example=self._examples.get(key, ""),
                 affected=tuple(self._affected[key]),
             )
@@ -68,10 +70,10 @@ class _Named(msgspec.Struct):
 _decode_name = msgspec.msgpack.Decoder(_Named).decode
 
 
-def with_names(impact: Impact, stores: Sequence[Store]) -> Impact:
-    """Name the objects of one of a scan's impacts, and begin its example with the first."""
-    names = tuple(_name(oid, stores) for oid in impact.affected)
-    return replace(impact, affected=names, example=f"{names[0]}{impact.example}.") if names else impact
+def with_names(finding: Finding, stores: Sequence[Store]) -> Finding:
+    """Name the objects of one of a scan's findings, and begin its example with the first."""
+    names = tuple(_name(oid, stores) for oid in finding.affected)
+    return replace(finding, affected=names, example=f"{names[0]}{finding.example}.") if names else finding
 
 
 def _name(oid: str, stores: Sequence[Store]) -> str:

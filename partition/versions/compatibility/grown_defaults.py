@@ -44,8 +44,8 @@ def gains(kind: Kind, old: Declared, new: Declared) -> list[Gain]:
     """Compare the defaults of a kind's stored fields, and those of the records in them."""
     found: list[Gain] = []
     steps = [kind.up.get(to) for to in range(old.schema + 1, new.schema + 1)]
-    new_slots = _with_factories(new.shape, new.factories).slots
-    for name, slot in _with_factories(old.shape, old.factories).declared.items():
+    new_slots = with_factories(new.shape, new.factories).slots
+    for name, slot in with_factories(old.shape, old.factories).declared.items():
         for step in steps:
             if isinstance(step, DeclaredMigration):
                 name = step.moved.get(name, name)
@@ -54,17 +54,17 @@ def gains(kind: Kind, old: Declared, new: Declared) -> list[Gain]:
     return found
 
 
-def _with_factories(shape: Shape, factories: dict[str, str]) -> Shape:
+def with_factories(shape: Shape, factories: dict[str, str]) -> Shape:
     """Give the members with a `default_factory` its result as their default."""
     slots = {
         key: replace(
             slot,
-            shape=_with_factories(slot.shape, factories),
+            shape=with_factories(slot.shape, factories),
             default=factories.get(f"{shape.name}.{slot.name}", slot.default),
         )
         for key, slot in shape.slots.items()
     }
-    return replace(shape, slots=slots, items=tuple(_with_factories(each, factories) for each in shape.items))
+    return replace(shape, slots=slots, items=tuple(with_factories(each, factories) for each in shape.items))
 
 
 def _of_slots(old: Slot, new: Slot, path: Path) -> Iterator[Gain]:

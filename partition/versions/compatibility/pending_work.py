@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgpack
 
+from connserver.cluster.findings import Finding, Severity
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
-from connserver.plugin.impacts import Impact
 from connserver.plugin.results import Result
 from connserver.storage.outbox_state import OUTBOX_MESSAGE
 from partition.declared.plugin_table import PluginTable
@@ -28,7 +28,7 @@ from partition.objects.stored_form import readable
 from partition.versions.compatibility.declarations import Declarations, stored_handlers
 from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect
 from partition.versions.compatibility.findings import (
-    Findings,
+    Tally,
     cause_of_failure,
     deletion_sentences,
     rewriting_sentence,
@@ -36,6 +36,7 @@ from partition.versions.compatibility.findings import (
     silent_changes,
     unmigrated_sentence,
 )
+from partition.versions.compatibility.record_defaults import edited_defaults
 from partition.versions.compatibility.round_trips import TripBudget, conversion_trips, rewritten
 from partition.versions.compatibility.shapes import ANY
 
@@ -114,17 +115,22 @@ class WorkScan:
         old: Declarations,
         new: Declarations,
         differences: Mapping[str, list[Difference]],
-        findings: Findings,
+        tally: Tally,
         trips: TripBudget,
+        is_rollback: bool,
     ) -> None:
         self._table = table
         self._old = old.handlers
         self._redefined = new.redefined_since(old)
         self._handlers = stored_handlers(table)
-        self._findings = findings
+        self._tally = tally
         running = {name for name, each in old.handlers.items() if each.is_running}
         self._removed = running - new.handlers.keys()
-        self._differences = {name: each for name, each in differences.items() if each}
+        self._defaults = {
+            name: [] if is_rollback else edited_defaults(old.handlers[name], new.handlers[name])
+            for name in differences
+        }
+        self._differences = {name: each for name, each in differences.items() if each or self._defaults[name]}
         self._trips = trips
         self._conversions = {
             name: conversion_trips(each, table.former_forms.get(new.handlers[name].plugin) or FormerForms())
@@ -163,29 +169,34 @@ class WorkScan:
         noun = NOUNS[kind]
         arguments = record.get("arguments")
         for text in set(self._problems_of_results(record)):
-            self._findings.add(text, noun, record.get("origin", 0))
+            self._tally.add("unreadable", text, noun, record.get("origin", 0))
         for name in _handlers_of(kind, record):
             oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
             if name in self._differences and arguments is not None and not is_client_call(name):
                 problems = self._problems_of_arguments(name, arguments, current)
                 for text in problems:
-                    self._findings.add(text, noun, oid)
+                    self._tally.add("unreadable", text, noun, oid)
                 if not problems:
                     self._report_readable(name, current.get(name, arguments), noun, oid)
             elif self._is_missing(name):
                 harms = arguments is not None and self._is_stranded(name)
-                self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
+                severity: Severity = "harm" if harms else "note"
+                self._tally.add("handler", self._describe_removal(name), noun, oid, severity=severity)
 
     def _report_readable(self, name: str, arguments: dict[str, Any], noun: str, oid: int) -> None:
         """Report what happens to the arguments of work that can run."""
         for text in deletion_sentences(self._differences[name], arguments):
-            self._findings.add(text, noun, oid, harms=False)
+            self._tally.add("dropped", text, noun, oid, severity="note")
         for text in set(self._undeclared_deletions(name, arguments)):
-            self._findings.add(text, noun, oid, harms=False, asks=True)
-        if not self._trips.admits(name):
-            return
-        problems = {text for each in self._conversions[name] for text in each.problems(arguments)}
-        self._findings.add_trip(problems.union(self._rewritings(name, arguments)), noun, oid)
+            self._tally.add("dropped", text, noun, oid)
+        for text in set(self._rewritings(name, arguments)):
+            self._tally.add("misread", text, noun, oid)
+        for default in self._defaults[name]:
+            if default.changes(arguments, lambda twin: self._bind(name, twin) != self._bind(name, arguments)):
+                self._tally.add("record_default", str(default), noun, oid)
+        if self._trips.admits(name):
+            for text in {text for each in self._conversions[name] for text in each.problems(arguments)}:
+                self._tally.add("way_back", text, noun, oid)
 
     def _undeclared_deletions(self, name: str, arguments: dict[str, Any]) -> Iterator[str]:
         for conversion in self._conversions[name]:
@@ -300,7 +311,7 @@ class WorkScan:
             return f'{text} If you renamed it, add plugin.migrate(methods={{"{method}": "NEW NAME"}}).'
         return text
 
-    def canary_impacts(self) -> Iterator[Impact]:
+    def canary_findings(self) -> Iterator[Finding]:
         """Yield what happens to the calls that groups with the running version will go on sending."""
         for name, differences in self._differences.items():
             for each in differences:
@@ -309,4 +320,4 @@ class WorkScan:
                     consequence = (
                         f"so calls of {name} from the other groups may {'change' if is_silent else 'fail'}"
                     )
-                    yield Impact(sentence(each, consequence), "call", 1, harms=is_silent)
+                    yield Finding("canary", "harm" if is_silent else "note", sentence(each, consequence))

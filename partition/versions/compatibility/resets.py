@@ -8,9 +8,9 @@ from contextlib import suppress
 import msgpack
 from msgspec import Struct
 
+from connserver.cluster.findings import Finding, LostField, Severity
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.plugin.reset_fields import ResetField
 from partition.objects.schema.conversion import TransientValues, convert
 from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
 
@@ -23,7 +23,7 @@ class LiveValues(Struct, frozen=True):
     values: bytes
 
 
-def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) -> Iterator[ResetField]:
+def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) -> Iterator[Finding]:
     """Yield the stored fields that become transient, and whose values in this image do not fit."""
     moved = [name for name in kind.transients if name in stored_until_now]
     if moved:
@@ -32,7 +32,7 @@ def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) 
                 yield _misfit(kind, name, image.schema, reason)
 
 
-def resets_of_values(kind: Kind, live: LiveValues) -> Iterator[ResetField]:
+def resets_of_values(kind: Kind, live: LiveValues) -> Iterator[Finding]:
     """Yield the fields that lose their values. Raises PluginLoadError if a migration fails on them."""
     conversion = convert(kind, live.image, TransientValues(msgpack.unpackb(live.values), live.schema))
     if conversion.failure:
@@ -51,6 +51,10 @@ def resets_of_values(kind: Kind, live: LiveValues) -> Iterator[ResetField]:
             yield _removed(kind, name)
 
 
+def _reset(kind: Kind, name: str, text: str, severity: Severity = "reset") -> Finding:
+    return Finding("reset", severity, f"{text}.", lost=LostField(kind.name, name))
+
+
 def _fits_any(kind: Kind, names: list[str], value: object) -> bool:
     for name in names:
         with suppress(*MISFIT_ERRORS):
@@ -59,7 +63,7 @@ def _fits_any(kind: Kind, names: list[str], value: object) -> bool:
     return False
 
 
-def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
+def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> Finding:
     schema = max(kind.schema, old_schema + 1)
     text = (
         f"kind {kind.name}: the current values of {name} do not fit the new version ({reason}), so a reload "
@@ -67,29 +71,29 @@ def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
         f'declare the kind with schema={schema} and convert them in @plugin.migrate("{kind.name}", '
         f"to={schema})"
     )
-    return ResetField(kind.name, name, text)
+    return _reset(kind, name, text)
 
 
-def _too_large(kind: Kind, name: str, reason: str) -> ResetField:
+def _too_large(kind: Kind, name: str, reason: str) -> Finding:
     text = (
         f"kind {kind.name}: the current values of {name} are too large to be stored ({reason}), so a reload "
         "resets the field to its default. To keep them, leave the field transient, or first spread them "
         "over several objects"
     )
-    return ResetField(kind.name, name, text)
+    return _reset(kind, name, text)
 
 
-def _removed(kind: Kind, name: str) -> ResetField:
+def _removed(kind: Kind, name: str) -> Finding:
     text = (
         f"kind {kind.name}: {name} is no longer declared, so a reload discards its current values, and a "
         "rollback does not restore them. To keep them, keep the field declared"
     )
-    return ResetField(kind.name, name, text, is_removed=True)
+    return _reset(kind, name, text, "note")
 
 
 def _undeclared_rename(
     kind: Kind, old_name: str, unset: list[str], new_name: str, old_schema: int
-) -> ResetField:
+) -> Finding:
     schema = max(kind.schema, old_schema + 1)
     text = (
         f"kind {kind.name}: {old_name} is no longer declared, so a reload discards its current values, and "
@@ -97,4 +101,4 @@ def _undeclared_rename(
         f"To rename it, declare the kind with schema={schema}, and add "
         f'plugin.migrate("{kind.name}", to={schema}, renamed={{"{old_name}": "{new_name}"}})'
     )
-    return ResetField(kind.name, old_name, text)
+    return _reset(kind, old_name, text)

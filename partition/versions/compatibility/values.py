@@ -6,18 +6,15 @@ kinds in `Scope.sampled`, that holds only for transient values and for what is w
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Final
 
 from msgspec.structs import replace
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.packing import reusable_packer
-from connserver.storage.outbox_state import OUTBOX_MESSAGE
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.calls import Continuation
 from partition.kernel.handlers.effects import Background
@@ -32,9 +29,6 @@ from partition.versions.compatibility.pending_work import NOUNS, current_argumen
 from partition.versions.compatibility.resets import LiveValues
 from partition.versions.compatibility.sampling import draw
 from partition.versions.compatibility.scan import Item, Scope
-
-MAX_RECENT_MESSAGES: Final = 2_000
-MAX_RECENT_MESSAGE_BYTES: Final = 8 << 10
 
 _pack = reusable_packer()
 
@@ -56,8 +50,6 @@ class GroupValues:
         self._handlers = stored_handlers(running)
         self._scope = Scope()
         self._written: set[int] = set()
-        self._messages: deque[Image] = deque(maxlen=MAX_RECENT_MESSAGES)
-        """Those to other groups, even if they have arrived: more will be on their way during the switch."""
         store.watch(self._on_put)
 
     def close(self) -> None:
@@ -73,8 +65,6 @@ class GroupValues:
                 scope.with_transients and image.kind in (TRANSIENT, TRANSIENT_PART)
             ):
                 self._written.add(image.oid)
-            if image.kind == OUTBOX_MESSAGE and 0 < len(image.data or b"") <= MAX_RECENT_MESSAGE_BYTES:
-                self._messages.append(image)
 
     def all(self, scope: Scope) -> Iterator[Item]:
         """Yield the items that exist now. The store may change between two of them."""
@@ -86,7 +76,6 @@ class GroupValues:
         if kinds := scope.sampled & scope.with_transients:
             images = self._with_live_objects(images, snapshot, kinds)
         yield from map(self._item, images)
-        yield from self._delivered_messages()
         yield from self._continuations()
 
     def in_snapshot(self, scope: Scope, snapshot: ImageSnapshot) -> Iterator[Item]:
@@ -119,7 +108,6 @@ class GroupValues:
 
     def written(self) -> Iterator[Item]:
         """Yield the stored items that have changed since they were last read, until none is left."""
-        yield from self._delivered_messages()
         while self._written:
             image = self.store.image(self._written.pop())
             if image is not None and image.kind in (TRANSIENT, TRANSIENT_PART):
@@ -143,14 +131,6 @@ class GroupValues:
         """Whether an object in the scope is lent, so that another group may have a new value for it."""
         images = map(self.store.image, self.store.lent)
         return any(image is not None and image.kind in self._scope.kinds for image in images)
-
-    def _delivered_messages(self) -> Iterator[Item]:
-        if OUTBOX_MESSAGE not in self._scope.kinds:
-            return
-        for _ in range(len(self._messages)):  # not until it is empty, because the game keeps sending
-            image = self._messages.popleft()
-            if image.oid not in self.store:
-                yield Item(image)
 
     def _continuations(self) -> Iterator[Item]:
         """Yield each `then` that waits only in memory, in the form of a stored one."""

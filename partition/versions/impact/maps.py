@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import DecodeError
 
-from connserver.plugin.impacts import Impact
+from connserver.cluster.findings import Finding
 from connserver.world.maps.chunks import CHUNK_TILES, read_changes, read_ground
 from connserver.world.places import split_place
 from connserver.world.stored_chunk import chunk_kind
@@ -62,7 +62,7 @@ class MapChanges:
 
     # --- spawn points ---
 
-    def removed_entities(self) -> Iterator[Impact]:
+    def removed_entities(self) -> Iterator[Finding]:
         """Count the entities whose spawn points are gone. Deleting a changed entity needs consent."""
         for stored, new in self._new.maps.items():
             for kind in self._kinds_at_risk(stored, new):
@@ -70,11 +70,11 @@ class MapChanges:
                 changed = holds_data.count(True)
                 text = f"Removing or moving spawn points of {self._label(stored)} deletes {{}}"
                 noun = f"{kind} object"
-                yield Impact(f"{text}.", noun, len(holds_data) - changed)
+                yield Finding("map", "note", f"{text}.", noun, len(holds_data) - changed)
                 # Of a generated map, only a sample of the chunks has been generated again.
                 is_partial = new.spawn_points is None and changed > 0
                 text += " and the data stored there."
-                yield Impact(text, noun, changed, deletes=True, is_partial=is_partial)
+                yield Finding("map", "deletion", text, noun, changed, is_partial=is_partial)
 
     def _kinds_at_risk(self, stored: str, new: MapOutline) -> list[str]:
         old = self._old.maps.get(stored)
@@ -127,7 +127,7 @@ class MapChanges:
 
     # --- removed maps ---
 
-    def orphans(self) -> Iterator[Impact]:
+    def orphans(self) -> Iterator[Finding]:
         """Count the entities and chunks of the maps that are removed."""
         removed = self._old.maps.keys() - self._new.maps.keys()
         if self._running is not None and not removed:
@@ -137,7 +137,7 @@ class MapChanges:
             removed = counts.keys() - {"", *self._new.maps}
         for stored in removed:
             text = self._describe_orphans(stored)
-            yield Impact(text, "object", counts[stored])
+            yield Finding("map", "note", text, "object", counts[stored])
 
     def _describe_orphans(self, stored: str) -> str:
         hides = "hides {} (entities and chunks of tiles)"
@@ -161,7 +161,7 @@ class MapChanges:
 
     # --- ground that moves under what is stored ---
 
-    def displaced(self) -> Iterator[Impact]:
+    def displaced(self) -> Iterator[Finding]:
         """Count what ends up elsewhere because an infinite map shifts, or a 3D map gains or loses a floor."""
         for stored in self._old.maps.keys() & self._new.maps.keys():
             old, new = self._old.maps[stored], self._new.maps[stored]
@@ -171,13 +171,15 @@ class MapChanges:
                     "in Tiled, which displaces {} (entities and chunks of tiles). To prevent that, change "
                     "the map's size only at the bottom and on the right."
                 )
-                yield Impact(text, "object", self._objects_by_map[stored], harms=True)
+                yield Finding("map", "harm", text, "object", self._objects_by_map[stored])
             if old.floor_counts and new.floor_counts and old.floor_counts != new.floor_counts:
                 text = (
                     f"On {self._label(stored)}, the number of floors changes at {{}}. Floors are counted "
                     "from the bottom, so a tile moves to another floor unless the change is above it."
                 )
-                yield Impact(text, "stored tile", self._count_at_changed_floors(stored, old, new), harms=True)
+                yield Finding(
+                    "map", "harm", text, "stored tile", self._count_at_changed_floors(stored, old, new)
+                )
 
     def _count_at_changed_floors(self, stored: str, old: MapOutline, new: MapOutline) -> int:
         before, after = zlib.decompress(old.floor_counts), zlib.decompress(new.floor_counts)
@@ -192,7 +194,7 @@ class MapChanges:
 
     # --- tiles ---
 
-    def changed_tiles(self) -> Iterator[Impact]:
+    def changed_tiles(self) -> Iterator[Finding]:
         """Count the stored tiles that are hidden, get another ID, or begin or cease to be solid."""
         for stored in self._old.maps.keys() & self._new.maps.keys():
             old, new = self._old.maps[stored].tiles, self._new.maps[stored].tiles
@@ -204,11 +206,17 @@ class MapChanges:
                 if split_place(chunk["place"])[0] == stored:
                     counts.update(_count_tiles(chunk))
                     outside += _is_cut_off(chunk, old, new)
-            yield Impact(f"Shrinking {self._label(stored)} hides tiles of {{}}.", "stored chunk", outside)
+            yield Finding(
+                "map",
+                "note",
+                f"Shrinking {self._label(stored)} hides tiles of {{}}.",
+                "stored chunk",
+                outside,
+            )
             for (layer, tile), count in counts.items():
                 if change := _describe_tile(layer, tile, old, new):
                     text = f"On {self._label(stored)}, {change}."
-                    yield Impact(text, "stored tile", count)
+                    yield Finding("map", "note", text, "stored tile", count)
 
 
 def _map_of(zone: str) -> str:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 
-from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import Impact, deletions, totals
+from connserver.cluster.findings import Finding
 from connserver.plugin.retention import Retention
 from partition.declared.plugin_table import PluginTable
 from partition.features.rooms.stored_form import StoredRoom
@@ -19,7 +18,7 @@ from partition.versions.impact.census import Census
 
 def lowered_retentions(
     old: Mapping[str, float], new: Iterable[Retention], census: Census
-) -> Iterator[Impact]:
+) -> Iterator[Finding]:
     """Compare with the `old` values by key. Data for which a group remembers none has had no limit."""
     for retention in new:
         if retention.value < (former := old.get(retention.key, inf)):
@@ -27,18 +26,10 @@ def lowered_retentions(
             yield retention.lowered_from(former, count)
 
 
-def refuse_lowered_retentions(repaired: PluginTable, remembered: FixedOptions, census: Census) -> None:
-    """Raise PluginLoadError if plugins that a group loads as its last resort would delete data.
-
-    Nobody can consent then, so a value that an earlier release has not remembered must not block the repair.
-    """
+def lowered_known_retentions(table: PluginTable, remembered: FixedOptions, census: Census) -> list[Finding]:
+    """For a start, which a value that an earlier release has not remembered must not block."""
     old = remembered_retentions(remembered)
-    known = (retention for retention in retentions_of(repaired) if retention.key in old)
-    if deleted := deletions(totals(lowered_retentions(old, known, census))):
-        raise PluginLoadError(
-            f"{' '.join(deleted)} Revert that in the plugin's directory, and deploy it later with "
-            "`cs-cluster plugin reload`"
-        )
+    return list(lowered_retentions(old, (each for each in retentions_of(table) if each.key in old), census))
 
 
 def _affected(retention: Retention, census: Census) -> Iterator[int]:
@@ -58,10 +49,10 @@ def _affected(retention: Retention, census: Census) -> Iterator[int]:
             return (max(len(each.get(field, ())) - int(retention.value), 0) for each in census.read(kind))
 
 
-def displaced_rooms(new_kinds: Iterable[str], census: Census) -> Iterator[Impact]:
+def displaced_rooms(new_kinds: Iterable[str], census: Census) -> Iterator[Finding]:
     """Count the plain rooms whose names now belong to a room kind."""
     for kind in new_kinds:
         rooms = census.read(StoredRoom.KIND, kind)
         count = sum(not room.get("kind") and room["name"].partition(":")[0] == kind for room in rooms)
         text = f"The new room kind {kind} replaces {{}} of that name and the events there, at the next join."
-        yield Impact(text, "plain room", count)
+        yield Finding("room", "note", text, "plain room", count)

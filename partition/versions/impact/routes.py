@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from connserver.plugin.impacts import Impact
+from connserver.cluster.findings import Finding
 
 
-def added_routes(implicit_scopes: Iterable[str], in_use: Sequence[str]) -> Iterator[Impact]:
+def added_routes(implicit_scopes: Iterable[str], in_use: Sequence[str]) -> Iterator[Finding]:
     """Report the routes without a `key_scope` that are new to a group which has stored keys."""
     if not in_use:
         return
@@ -21,4 +21,4 @@ def added_routes(implicit_scopes: Iterable[str], in_use: Sequence[str]) -> Itera
             f"payment that reaches both would count twice. If it receives the same events, add {shared} to "
             f'it, and if it is unrelated, key_scope="{scope}".'
         )
-        yield Impact(text, "group", 1, harms=True)
+        yield Finding("route", "harm", text)

@@ -26,11 +26,12 @@ from connserver.admin.host.settings import on_this_host, refuse_full_stop
 from connserver.admin.plugins.change import Change
 from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
 from connserver.admin.plugins.folders import pack_folder
-from connserver.admin.plugins.rehearsal import Rehearsal, passes_probe, risks_of, run_rehearsal
+from connserver.admin.plugins.rehearsal import Rehearsal, passes_probe, run_rehearsal
 from connserver.admin.plugins.rollout import roll_out
 from connserver.admin.polling import until
 from connserver.admin.restore.journal import refuse_during_restore
 from connserver.cluster.feature_levels import KNOWN, OLDEST, refuse_retired_level, stored_feature_level
+from connserver.cluster.findings import merged
 from connserver.config import ClusterConfig, Locations, is_one_machine, load_cluster
 from connserver.config.differences import differences
 from connserver.config.serialization import from_text, to_text
@@ -144,7 +145,7 @@ def _with_findings(
                 "them in this version too"
             )
         raise ClusterError(refusal.replace(f"{game.staged}/", ""))
-    _require_consent(game, risks_of(findings))
+    _require_consent(game, Risks(merged(findings.of_data)))
     for note in findings.notes:
         print(f"Note: {note}")
     if findings.start_refusal and not is_live:
@@ -176,7 +177,7 @@ def _check_in_workers(game: GameDirectory, config: ClusterConfig) -> None:
                     folder=str(each.folder),
                     allow_harm=game.manifest.allow_harm,
                 )
-                _require_consent(game, roll_out(admin, change, each.groups, dry_run=True).risks)
+                _require_consent(game, Risks(roll_out(admin, change, each.groups, dry_run=True).findings))
 
 
 def _require_consent(game: GameDirectory, risks: Risks) -> None:

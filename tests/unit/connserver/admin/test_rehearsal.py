@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import msgpack
 import pytest
 
-from connserver.admin.plugins.rehearsal import risks_of
+from connserver.admin.plugins.consent import Risks
+from connserver.cluster.findings import merged
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
 from partition.kernel.system_objects import SystemObjects
@@ -65,17 +66,22 @@ def rehearse(tmp_path: Path, loads: bool):
 @pytest.mark.parametrize("name", ["pets", "successor"])
 def test_a_harmless_version_passes_also_as_another_plugin(rehearse, name):
     findings = rehearse(name=name)
-    assert not (findings.refusal or findings.start_refusal or risks_of(findings).missing_flags())
+    assert not (findings.refusal or findings.start_refusal or Risks(merged(findings.of_data)).missing_flags())
 
 
 def test_a_rename_without_a_migration_needs_consent_and_a_running_game(rehearse, loads):
     findings = rehearse(PET.replace("gold", "coins"))
-    assert risks_of(findings).missing_flags() == ["--allow-harm"] and bool(findings.start_refusal) != loads
+    assert (
+        Risks(merged(findings.of_data)).missing_flags() == ["--allow-harm"]
+        and bool(findings.start_refusal) != loads
+    )
 
 
 def test_a_deletion_needs_consent_and_a_running_game(rehearse, loads):
     findings = rehearse(places=1)
-    assert risks_of(findings).missing_flags() == ["--yes"] and bool(findings.start_refusal) != loads
+    assert (
+        Risks(merged(findings.of_data)).missing_flags() == ["--yes"] and bool(findings.start_refusal) != loads
+    )
 
 
 def test_a_plugin_cannot_move_during_a_stop(rehearse, loads):

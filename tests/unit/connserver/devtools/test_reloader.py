@@ -12,10 +12,10 @@ import pytest
 
 from connserver.admin.plugins.change import WorkerUnavailable
 from connserver.admin.plugins.folders import pack_folder
+from connserver.cluster.admin_api.plugins import InvisibleFieldRow
 from connserver.devtools.reloader import NotServed, Reloader, Synced, sync_plugins
 from connserver.errors import ClusterError, Retryable
-from connserver.plugin.invisible_fields import InvisibleField
-from tests.support.plugin_cluster import CHECK, HARM, PRELOAD, RESET, PluginCluster
+from tests.support.plugin_cluster import CHECK, HARM, INVISIBLE, PRELOAD, RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
 
@@ -101,7 +101,7 @@ def test_a_typed_answer_brings_the_previous_version_back_once(tmp_path: Path) ->
     reporter = SimpleNamespace(reload=messages.append, invisible=messages.append)
     reloader = Reloader(config, reporter, output)  # type: ignore[arg-type]
     reloader._switch_to_previous = lambda names: messages.append(names)  # type: ignore[method-assign]
-    lost = [InvisibleField("toy", "colour", 2, 1)]
+    lost = [InvisibleFieldRow(**INVISIBLE)]
 
     async def answers() -> None:
         reloader.on_line("back")
@@ -214,14 +214,3 @@ def test_a_typed_answer_accepts_the_harm_of_the_refused_files(
     assert "`cs-cluster plugin reload toys --allow-harm`" in refusal and "`cs-cluster reset`" in refusal
     assert "Clients break." not in "".join(messages)
     assert cluster.switched_groups == ([] if saves_again else [0, 1])
-
-
-def test_a_save_that_hides_values_stops_only_if_somebody_can_answer(tmp_path: Path) -> None:
-    cluster, folders = PluginCluster(toys="old"), {plugin_folder(tmp_path, "toys", ""): 250}
-    cluster.invisible = [InvisibleField("toy", "colour", 2, 1)]
-    with pytest.raises(ClusterError, match="colour is no longer declared"):
-        sync_plugins(cluster, folders, can_ask=True)
-    assert not cluster.switched_groups
-    assert sync_plugins(cluster, folders, ["toys"], can_ask=True).changed == ["toys"]
-    cluster.set_plugin(0, digest="old")
-    assert sync_plugins(cluster, folders).changed == ["toys"]

@@ -11,10 +11,10 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, method, shared, transient
 from connserver.admin.plugins.consent import Risks
+from connserver.cluster.findings import Finding, LostField, merged
 from connserver.devtools.reloader import _refuse_losses
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.limits import OBJECT_BYTES
-from connserver.plugin.reset_fields import ResetField, distinct
 from partition.loading.assembly import assemble
 from partition.objects.schema.conversion import TransientValues
 from partition.objects.schema.kinds import TRANSIENT
@@ -89,7 +89,7 @@ def warnings_for(world: TestWorld, plugin: Plugin) -> list[str]:
     cluster, texts = world._cluster, []
     for group in cluster.groups:
         verdict = verdict_of(group.store, cluster.plugins, assemble([plugin]))
-        texts += [each.text for each in (*verdict.resets, *verdict.impacts)]
+        texts += [each.text for each in verdict.findings if each.code in ("reset", "unreadable", "misread")]
     return texts
 
 
@@ -278,11 +278,11 @@ def test_a_removed_field_is_announced_unless_it_is_empty_or_dropped(storage: str
 
 
 def test_dev_accepts_only_the_loss_of_removed_fields() -> None:
-    removed = ResetField("rink", "pucks", "pucks is gone", is_removed=True)
-    _refuse_losses("hockey", [], Risks(resets=[removed]))
-    resets = distinct([ResetField("rink", "pucks", "pucks was renamed"), removed])
+    removed = Finding("reset", "note", "pucks is gone", lost=LostField("rink", "pucks"))
+    _refuse_losses("hockey", [], Risks([removed]))
+    resets = merged([removed, Finding("reset", "reset", "pucks was renamed", lost=removed.lost), removed])
     with pytest.raises(ClusterError, match="renamed"):
-        _refuse_losses("hockey", [], Risks(resets=resets))
+        _refuse_losses("hockey", [], Risks(resets))
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from unittest.mock import Mock, patch
 import msgpack
 import pytest
 
-from connserver.admin.plugins.rehearsal import Start, risks_of, run_rehearsal
+from connserver.admin.plugins.rehearsal import Start, run_rehearsal
 from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import load_cluster
@@ -190,11 +190,11 @@ def test_an_upgrade_finds_values_that_the_same_code_now_reads_differently(tmp_pa
     earlier = Group(tmp_path / "earlier", PET.replace("int = 0", "int | str = 0"))
     group = Group(tmp_path / "now", PET)
     group.store.put(Image(OID, "pet", 1, msgpack.packb({"gold": 7})))
-    assert not risks_of(group.rehearse()).missing_flags()
+    assert not group.rehearse().of_data
     group.rewrite(declarations=earlier.stored.declarations)
-    assert not risks_of(group.rehearse()).missing_flags()
+    assert not group.rehearse().of_data
     group.store.put(Image(OID + 1, "pet", 1, msgpack.packb({"gold": "lots"})))
-    (harm,) = risks_of(group.rehearse()).harms
+    (harm,) = group.rehearse().of_data
     assert "Pet.gold" in harm.text and harm.count == 1
 
 

@@ -133,7 +133,7 @@ def test_a_reload_and_a_check_report_the_warnings_of_maps(world: World, tmp_path
         '<map orientation="orthogonal" width="1" height="1" tilewidth="8" tileheight="8">'
         '<layer name="colliders"><data>1</data></layer></map>'
     )
-    warnings = list(world.change("reload", "pets", folder)["warnings"])
+    warnings = [each["text"] for each in world.change("reload", "pets", folder)["impacts"]]
     assert plugin_problem(world.config, warnings.append) is None
     files = [text.partition(": nothing is solid")[0] for text in warnings]
     assert files == [f"{folder}{os.sep}a.tmx", "plugin pets: a.tmx"]
@@ -466,7 +466,7 @@ def test_a_rolled_back_version_is_imported_only_while_its_migrations_are_needed(
         world.started()
         return imported.exists()
 
-    warnings = world.change("rollback", "pets")["warnings"]
+    warnings = world.change("rollback", "pets")["impacts"]
     assert is_imported_at_start() == ("still import version 1.1" in str(warnings)) == (schema > 1)
     assert world.manager.current.plugin_set.revision == 3
     world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(1, DOWN), version="1.2"))
@@ -474,13 +474,21 @@ def test_a_rolled_back_version_is_imported_only_while_its_migrations_are_needed(
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*objects share the one")
+@pytest.mark.filterwarnings("ignore:.*unless a decorator")
 def test_a_reload_a_check_and_a_start_report_a_warning_with_its_file(world: World, tmp_path: Path) -> None:
-    code = pets(1, "@plugin.kind('toy')\nclass Toy(Object):\n    _log = []\n")
+    wrapped = """
+import functools
+def run(handler): return functools.wraps(handler)(lambda *arguments: list(handler(*arguments)))
+@plugin.internal
+@run
+def wind(ctx, me: Pet): yield
+"""
+    code = pets(1, wrapped)
     folder = plugin_folder(tmp_path / "pets", "pets", code)
-    warnings = [*world.change("reload", "pets", folder)["warnings"], *world.started().describe(None).warnings]
+    (finding,) = world.change("reload", "pets", folder)["impacts"]
+    warnings = [finding["text"], *world.started().describe(None).warnings]
     assert plugin_problem(world.config, warnings.append) is None
-    files = [re.split(r":\d+: kind toy", text)[0] for text in warnings]
+    files = [re.split(r":\d+: wind", text)[0] for text in warnings]
     assert files == [f"{folder}{os.sep}main.py", f"{folder}{os.sep}main.py", "plugin pets: main.py"]
 
 
@@ -572,7 +580,7 @@ def test_repaired_files_cannot_delete_data(world: World, tmp_path: Path) -> None
     world.store.put(Image(OID, "top-board", 1, msgpack.packb({"players": ["a", "b", "c"]})))
     needed.unlink()
     plugin_folder(folder, "pets", pets(1) + board.format(1))
-    with pytest.raises(PluginLoadError, match="from 3 to 1 deletes 2 scores"):
+    with pytest.raises(PluginLoadError, match="from 3 to 1 deletes at least 2 scores"):
         new_version_manager(world.config, tmp_path / "n2", 0).load_from(world.store, last_resort=True)
     (impact,) = world.change("reload", "pets", folder)["impacts"]
     assert impact["deletes"] and impact["count"] == 2
@@ -641,10 +649,12 @@ def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_pa
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
     plan = parse_change({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
-    assert plan_of(world.manager, plan, world.store).result.invisible == []  # nothing is stored
+    assert plan_of(world.manager, plan, world.store).result.findings == []  # nothing is stored
     stored(world, 1, name="rex", noise=3)
-    (invisible,) = world.change("reload", "pets", newer)["invisible"]
-    assert (invisible["kind"], invisible["field"], invisible["objects"], invisible["successor"]) == (
+    findings = world.change("reload", "pets", newer)["impacts"]
+    (invisible,) = (each for each in findings if each["code"] == "invisible")
+    lost = invisible["lost"]
+    assert (lost["kind"], lost["field"], invisible["count"], lost["successor"]) == (
         "pet",
         "noise",
         1,

@@ -15,9 +15,8 @@ from connserver.admin.plugins.retries import wait_until_served
 from connserver.admin.plugins.rollout import roll_out
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, DeliversAgain, OutcomeUnknown, Retryable
-from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import Package
-from tests.support.plugin_cluster import CHECK, LIST, PRELOAD, SWITCH, PluginCluster
+from tests.support.plugin_cluster import CHECK, INVISIBLE, LIST, PRELOAD, SWITCH, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
 BOTH_GROUPS = (0, 1)
@@ -143,7 +142,7 @@ def test_a_rollback_does_without_the_backups_that_the_deployed_version_crashes()
 def test_a_warning_of_several_groups_is_reported_once() -> None:
     cluster = PluginCluster(toys="d")
     cluster.plan_extras = {"warnings": ["nothing is solid"]}
-    assert roll_out(cluster, DETACH, BOTH_GROUPS).warnings == ["nothing is solid"]
+    assert list(map(str, roll_out(cluster, DETACH, BOTH_GROUPS).findings)) == ["nothing is solid"]
 
 
 def test_a_group_is_awaited_if_a_restarted_node_does_not_know_of_its_split_yet() -> None:
@@ -357,14 +356,16 @@ def test_a_start_names_plugins_whose_files_differ_from_the_running_code(tmp_path
 def test_invisible_fields_are_reported_before_and_after_a_change(tmp_path: Path) -> None:
     folder = plugin_folder(tmp_path / "toys", "toys", "")
     cluster = PluginCluster(toys="old")
-    cluster.invisible = [InvisibleField("toy", "colour", 2, 1)]
-    both = [InvisibleField("toy", "colour", 4, 1)]
+    cluster.invisible = [INVISIBLE]
     change = Change(action="reload", name="toys", package=pack_folder(folder), folder=str(folder))
-    assert roll_out(cluster, change, [0, 1], dry_run=True).invisible == both
+    (both,) = roll_out(cluster, change, [0, 1], dry_run=True).findings
+    assert (both.code, both.count) == ("invisible", 4)
     _, what = describe_pending_reloads(cluster, [folder], "cs plugin reload")
-    assert "toy: colour" in what and "stays stored, and" in what  # one group does not know the number of all
+    assert (
+        "toy: colour" in what and "in at least 2 objects" in what
+    )  # one group does not know the number of all
     assert not cluster.switched_groups
-    assert sync_plugins(cluster, {folder: 250}).invisible == {"toys": both}
+    assert sync_plugins(cluster, {folder: 250}).invisible["toys"][0].objects == 4
 
 
 def test_a_start_reports_that_the_group_with_the_objects_would_refuse_a_changed_option(

@@ -127,7 +127,7 @@ def test_a_group_that_splits_off_is_included_although_the_routes_lag(
 
 
 def test_calls_between_versions_count_only_if_a_group_keeps_the_replaced_one() -> None:
-    cluster = planning(canary_impacts=[HARM | {"text": "Calls fail.", "count": 0}])
+    cluster = planning(canary_impacts=[HARM | {"text": "Calls fail."}])
     with pytest.raises(ClusterError, match="Calls fail"):
         roll_back_plugin(cluster, "toys", "1")
     assert roll_back_plugin(cluster, "toys", "1", allow_harm=True).warnings == ["Calls fail."]

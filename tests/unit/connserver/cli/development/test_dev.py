@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from connserver.cli.development.dev import DevReporter
+from connserver.cluster.admin_api.plugins import InvisibleFieldRow
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import ClusterConfig
-from connserver.plugin.invisible_fields import InvisibleField
+from tests.support.plugin_cluster import INVISIBLE
 
 
 def test_the_start_ends_when_the_game_runs_the_files(capsys: pytest.CaptureFixture[str]) -> None:
@@ -19,7 +20,7 @@ def test_the_start_ends_when_the_game_runs_the_files(capsys: pytest.CaptureFixtu
     ready = [ProcessRecord("n1", "gateway", "gw-n1-0", 1, "ready", 0, "127.0.0.1:9000", "")]
     assert not reporter.starting(ready)
     reporter.reload("game: reloaded")
-    reporter.invisible([InvisibleField("toy", "colour", 2, 1)])
+    reporter.invisible([InvisibleFieldRow(**INVISIBLE)])
     reporter.is_synced = True
     assert reporter.starting(ready)
     reporter.up(ready)

@@ -305,7 +305,7 @@ def test_a_renamed_enum_member_ends_the_cursors_of_its_order(world, ann, monkeyp
 def test_a_canary_with_a_migration_is_warned_of():
     def warnings(plugin):
         scan = Scan(declarations_of(assemble([game()])), assemble([plugin]), {}, "game")
-        return ["searches for a lot" in each.text for each in scan.result().canary_impacts]
+        return ["searches for a lot" in each.text for each in scan.result().canary_findings]
 
     assert warnings(game(in_cents)) == [True] and not warnings(game())
 

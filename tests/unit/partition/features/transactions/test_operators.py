@@ -128,8 +128,8 @@ def test_status_and_reload_checks_know_what_waits():
         assert describe_waits(group.core) == [
             WaitRecord("lent", bob.oid, "player", "market.run", ann.group, 3, 1)
         ]
-        assert not verdict_of(group.store, group.plugins, group.plugins).impacts
-        impacts = verdict_of(group.store, group.plugins, assemble([])).impacts
+        assert not verdict_of(group.store, group.plugins, group.plugins).findings
+        impacts = verdict_of(group.store, group.plugins, assemble([])).findings
         assert [(str(impact).split()[1], impact.noun) for impact in impacts] == [
             ("market.note", "pending call"),
             ("market.run", "cross-group call"),

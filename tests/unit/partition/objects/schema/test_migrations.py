@@ -5,8 +5,9 @@ from typing import Any, TypedDict
 import pytest
 
 from connserver import Context, Object, Plugin, transient
+from connserver.cluster.findings import LostField
+from connserver.cluster.invisible_fields import invisible
 from connserver.errors import PluginLoadError
-from connserver.plugin.invisible_fields import InvisibleField
 from partition.loading.assembly import assemble
 from partition.testing import Client, TestWorld
 
@@ -235,4 +236,6 @@ def test_two_migrations_to_one_schema_are_refused_with_a_remedy() -> None:
 
 
 def test_the_warning_about_an_invisible_key_names_its_cost() -> None:
-    assert "each write to such an object is slower" in str(InvisibleField("player", "cards.*.seen", 1, 1))
+    assert "each write to such an object is slower" in str(
+        invisible(LostField("player", "cards.*.seen", 1), 1)
+    )

@@ -185,7 +185,7 @@ def check_pair(rng, seen):
         image = Image(1, "box", 1, msgpack.packb({"v": plain}))
         scan = Scan(declarations, new, {"box": {1: 1}})
         scan.test([Item(image)] if comparison.kinds["box"] else [])
-        is_harmed = any(impact.harms for impact in scan.findings().impacts)
+        is_harmed = any(each.severity == "harm" for each in scan.findings())
         seen["harmed" if is_harmed else "tested" if comparison.kinds["box"] else "safe"] += 1
         if not is_harmed:
             read = [kind.fields["v"].decoded(kind.load(image).__dict__["v"]) for kind in (writer, reader)]

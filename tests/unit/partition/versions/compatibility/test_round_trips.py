@@ -1,10 +1,11 @@
-"""The findings that only ask: broken ways back, values in another form, and defaults that have grown."""
+"""Broken ways back, values in another form, and defaults that have grown."""
 
 import warnings
 
 import pytest
 
-from connserver.plugin.invisible_fields import InvisibleField
+from connserver.cluster.findings import LostField
+from connserver.cluster.invisible_fields import invisible
 from connserver.testing import TestWorld
 from partition.versions.compatibility import round_trips
 from tests.support.updates import refusal, update, version
@@ -74,7 +75,7 @@ def assert_says(text, expected):
 def test_conversions(place, old, value, new, functions, expected):
     world = played(game(place, "v", old, value))
     options = f"renamed={{'v': 'w'}}, converted={{'w': ({functions})}}"
-    assert_says(update(world, game(place, "w", new, options=options)), expected)
+    assert_says(refusal(world, game(place, "w", new, options=options)), expected)
 
 
 @pytest.mark.parametrize(
@@ -88,13 +89,13 @@ def test_conversions(place, old, value, new, functions, expected):
 )
 def test_functions(up, down, expected):
     world = played(PLAYER(1, "a: int = 0; b: int = 0") + START("me.a = me.b = 5"))
-    assert_says(update(world, PLAYER(2, "total: int = 0"), START("..."), STEPS(up, down)), expected)
+    assert_says(refusal(world, PLAYER(2, "total: int = 0"), START("..."), STEPS(up, down)), expected)
 
 
 def test_only_a_sample_makes_the_trip(monkeypatch):
     monkeypatch.setattr(round_trips, "FIRST_TRIPS", 2)
     world = played(game("field", "v", "int", "5"), players=5)
-    assert "at least 2 player" in update(
+    assert "at least 2 player" in refusal(
         world, game("field", "v", "str", options="converted={'v': (str, abs)}")
     )
 
@@ -111,7 +112,7 @@ def test_only_a_sample_makes_the_trip(monkeypatch):
     ],
 )
 def test_a_retyped_value_is_written_back_as_it_was(place, old, value, new, expected):
-    assert_says(update(played(game(place, "v", old, value)), game(place, "v", new)), expected)
+    assert_says(refusal(played(game(place, "v", old, value)), game(place, "v", new)), expected)
 
 
 @pytest.mark.parametrize("place", ["field", "nested"])
@@ -138,7 +139,7 @@ def test_a_default_that_has_grown(in_factory, type_, old, new, expected):
         bag = f"@dataclass\nclass Bag: v: {type_} = field(default_factory=lambda: {default})\n"
         return bag + PLAYER(1, "bags: list[Bag] = []") + START("me.bags.append(Bag())")
 
-    assert_says(update(played(source(old)), source(new)), expected)
+    assert_says(refusal(played(source(old)), source(new)), expected)
 
 
 def test_a_migration_that_adds_the_new_key_ends_the_finding():
@@ -162,7 +163,8 @@ def test_a_rollback_reports_what_its_way_back_loses(place, name, extra):
     update(world, game(place, name, "Pair", f"Pair(1, {extra})", options))
     world.login("later").call("game.start")
     expected = "some values of 1 player" if place == "field" else f".{name} in 1 "
-    assert_says(update(world, older, rollback=True), expected if extra else "")
+    check = update if place == "field" else refusal  # a kind keeps a remainder, so nothing is lost
+    assert_says(check(world, older, rollback=True), expected if extra else "")
 
 
 LATER = (PLAYER(1, "...") + "@plugin.internal\ndef later(ctx, me: Player, {}): ...\n").format
@@ -182,8 +184,10 @@ LATER = (PLAYER(1, "...") + "@plugin.internal\ndef later(ctx, me: Player, {}): .
 def test_a_removed_argument(old, new, dropped, deletes, strands):
     start = START("ctx.timer('t').set(later, after_s=9, a=1, b=2)")
     migration = f"plugin.migrate(later, dropped={dropped})" if dropped else ""
-    said = update(played(LATER(old) + start), LATER(new), START("..."), migration)
-    assert ("deletes it from 1 timer" in said) == deletes
+    newer = LATER(new), START("..."), migration
+    stop = refusal(played(LATER(old) + start), *newer)
+    said = update(played(LATER(old) + start), *newer, allow_harm=True)
+    assert ("deletes it from 1 timer" in (said if dropped else stop)) == deletes
     assert ("lack the required later.b" in said) == strands
 
 
@@ -221,7 +225,7 @@ def test_a_class_is_renamed_after_its_migration():
         ("@plugin.migrate(Player, to=2)\ndef up(f): return {}", "down=True) is missing"),
     ],
 )
-def test_a_test_world_warns_like_a_terminal_but_never_fails(migration, expected):
+def test_a_note_never_fails_a_test(migration, expected):
     world = played(game("field", "v", "int", "5"))
     with warnings.catch_warnings(record=True, action="error") as caught:
         world.use([version(PLAYER(2, "..."), START("..."), migration).plugin])
@@ -236,4 +240,4 @@ def test_the_advice_leads_to_a_function_that_moves_a_value(place, options):
 
 
 def test_an_invisible_field_offers_the_migration_that_is_not_deployed_yet():
-    assert "extend the migration to=3 if" in str(InvisibleField("player", "v", 1, 3))
+    assert "extend the migration to=3 if" in str(invisible(LostField("player", "v", 3), 1))

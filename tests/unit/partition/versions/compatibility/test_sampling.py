@@ -34,6 +34,9 @@ CONVERTED = (
     + GAME(1, "v: list[Card] = []")
     + "@plugin.internal\ndef give(ctx, me: Player, card: Card): ...\n"
 )
+LISTED = SECOND.replace("* 100", "in {1, 2}")
+READS_FILE = SECOND.replace("* 100", "* len(open('rate').read())")
+CONVERTED_BY_TABLE = CONVERTED.replace("str(v)", "TABLE[v]") + "TABLE = {1: 'a'}\n"
 
 
 def sampled(old, new, depth, count=10**6):
@@ -54,13 +57,17 @@ def sampled(old, new, depth, count=10**6):
         (SECOND, SECOND.replace("seen: int = 0", "seen: int = 1"), Depth.NEEDED, set()),
         (CONVERTED, CONVERTED, Depth.NEEDED, {"player", "cs.timer"}),
         (CONVERTED, CONVERTED.replace("str(v)", "hex(v)"), Depth.NEEDED, set()),
+        (LISTED, LISTED, Depth.NEEDED, {"player"}),
+        (LISTED, LISTED.replace("{1, 2}", "{1, 3}"), Depth.NEEDED, set()),
+        (READS_FILE, READS_FILE, Depth.NEEDED, set()),
+        (CONVERTED_BY_TABLE, CONVERTED_BY_TABLE + "TABLE[1] = 'b'", Depth.NEEDED, set()),
         (SECOND, FIRST, Depth.NEEDED, set()),
         (SECOND, FIRST, Depth.SAMPLE, {"player"}),
         (FIRST, SECOND, Depth.SAMPLE, set()),
         (GAME(1, "v: list[int] = []"), GAME(1, "v: set[int] = set()"), Depth.SAMPLE, set()),
         (GAME(1, "v: list[str] | str = []"), GAME(1, "v: list[str] = []"), Depth.SAMPLE, set()),
     ],
-    ids=range(11),
+    ids=range(15),
 )
 def test_what_is_sampled(old, new, depth, expected):
     assert sampled(old, new, depth) == expected
@@ -109,7 +116,7 @@ def test_what_a_sampled_rollback_misses_returns_with_the_newer_version(unlucky, 
     world.advance(3)
     ann.call("game.touch")
     world.incidents.clear()
-    update(world, newer)
+    update(world, newer, allow_harm=True)  # its way back is broken
     assert world.fields(ann)["v"] == value
 
 
@@ -128,7 +135,7 @@ def test_a_sample_misses_no_deletion(unlucky):
 def test_a_sample_misses_no_loss_on_the_way_back_of_a_type(unlucky):
     world, _ = played(CONVERTED, [{"xp": "007"}])
     older = "@dataclass\nclass Card: xp: int" + GAME(1, "v: list[Card] = []")
-    assert "deletes part of" in update(world, older, rollback=True)
+    assert "deletes part of" in refusal(world, older, rollback=True)
 
 
 def test_a_count_from_a_sample_is_a_lower_bound(unlucky, monkeypatch):

@@ -6,9 +6,10 @@ import msgpack
 import pytest
 
 from connserver import Object, Plugin, transient
+from connserver.cluster.findings import LostField, merged
+from connserver.cluster.invisible_fields import invisible
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.plugin.invisible_fields import InvisibleField, merged
 from partition.declared.plugin_table import PluginTable
 from partition.loading.assembly import assemble
 from partition.objects.store import Store
@@ -64,8 +65,8 @@ OLD = plugins(ships=list[Ship], age=int)
 
 def found(new: PluginTable, store: Store, old: PluginTable = OLD) -> Any:
     """(field, objects, successor) of what becomes invisible."""
-    rows = verdict_of(store, old, new).invisible
-    return [(one.field, one.objects, one.successor) for one in rows]
+    rows = [each for each in verdict_of(store, old, new).findings if each.code == "invisible"]
+    return [(one.lost.field, None if one.is_partial else one.count, one.lost.successor) for one in rows]
 
 
 def test_fields_and_members_are_named_by_their_paths() -> None:
@@ -97,10 +98,10 @@ def test_a_kind_that_its_plugin_does_not_declare_any_more_is_named() -> None:
 
 
 def test_groups_are_summed_up() -> None:
-    one = InvisibleField("pet", "age", 2, 1)
-    (both,) = merged([one, InvisibleField("pet", "age", 1, 1)])
-    assert "stays stored in 3 objects" in str(both) and InvisibleField.of(both.row()) == both
-    assert "stays stored, and" in str(merged([one, InvisibleField("pet", "age", None, 1)])[0])
+    one = invisible(LostField("pet", "age", 1), 2)
+    (both,) = merged([one, invisible(one.lost, 1)])
+    assert "stays stored in 3 objects" in str(both)
+    assert "stays stored in at least 2" in str(merged([one, invisible(one.lost, None)])[0])
 
 
 def test_a_fixed_option_must_be_a_json_value() -> None:
