@@ -53,7 +53,8 @@ def echo(text: str) -> str:
 
 @plugin.internal
 def echoed(ctx: Context, me: Player, result: Result, text: str) -> None:
-    me.notes.append(text)
+    if result.ok:
+        me.notes.append(text)
 
 
 @plugin.method("game.jobs")

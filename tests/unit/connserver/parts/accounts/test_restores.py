@@ -146,6 +146,9 @@ def test_a_password_change_in_code_without_a_mailer_removes_a_thiefs_address_for
     assert [each["email"] for each in world.all("account-contact").values()] == [OTHER]
     before_restore = world.backup()
     world.restore(without_mailer)
+    for row in world.parked:  # the address, which this code cannot store
+        oid = int(row.call, 16)
+        world._cluster.groups[world._cluster.group_of(oid)].abandon_call(oid, world._cluster.now)
     assert ask(world, open_as(world, "annika"), "change", old=PASSWORD, new=NEW)["status"] == 0
     world.restore(before_restore)
     assert [each["email"] for each in world.all("account-contact").values()] == [""]
