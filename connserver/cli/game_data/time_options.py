@@ -27,7 +27,8 @@ class PastTime(click.ParamType):  # type: ignore[type-arg] # not generic in olde
             # --yes is parsed before any time.
             if not confirmation.at_terminal() or click.get_current_context().params.get("yes") is True:
                 problem = (
-                    f'{value!r} needs a zone in a script or with --yes; write, for example, "{value} UTC"'
+                    f"{value!r} needs a zone in a script or with --yes; put the whole time and its zone in "
+                    'quotes, as in "14:05 UTC" or "14:05 Europe/Paris"'
                 )
                 self.fail(problem, param, ctx)
             output.echo(f"{value} is read as this computer's time: {format_local_time(moment)}.", err=True)

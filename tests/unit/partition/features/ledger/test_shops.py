@@ -67,12 +67,11 @@ def test_a_restore_to_older_code(style: str, by_resend: bool) -> None:
     chest = provider.sell("ann", "chest")
     goods = provider.goods()[chest.receiver]
     restore(provider, backup)
-    purse_waits = style in (*GIFTS, "forwarded")  # its call follows the parked one of the chest
     for _ in range(2):  # neither a hurried retry nor a resend uses the payment up
-        assert provider.missing_gold() == {chest.receiver: 1_100 if purse_waits else 1_000}
-        assert len(provider.world.parked) == 1 + purse_waits
-        assert "gold +1000" in provider.world.parked[0].reason
-        assert provider.states() == ({"failed": 2} if purse_waits else {"applied": 1, "failed": 1})
+        assert provider.missing_gold() == {chest.receiver: 1_000}
+        (row,) = provider.world.parked
+        assert "gold +1000" in row.reason
+        assert provider.states() == {"applied": 1, "failed": 1}
         provider.retry()
         provider.resend_all()
     provider.deploy(2)
