@@ -32,7 +32,7 @@ from connserver.system import event_loop
 from connserver.transport import driver, sockets
 from partition import worker
 from partition.declared.plugin_table import PluginTable
-from partition.kernel.handlers import deadline
+from partition.kernel.handlers import deadline, keyed_random
 from partition.loading.loader import load_plugins
 from partition.process import gossip_link, half_done, promotion, state_loading, worker_state
 from partition.serving.intake import Intake
@@ -218,6 +218,7 @@ def simulated_environment(world: WholeWorld) -> Iterator[None]:
         (secrets, "randbits", bits),
         (secrets, "token_hex", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big").hex()),
         (os, "urandom", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big")),
+        (keyed_random, "urandom", rng.randbytes),
         (os, "getpid", process_id),
         (gc, "freeze", lambda: None),
         (gc, "set_threshold", lambda *numbers: None),

@@ -47,7 +47,8 @@ class Visit:
         self._run.world.note(f"{self._label} < {json.dumps(reply)[:160]}")
         if reply.get("code") == "restoring":
             self._run.world.coverage["logins_during_replays"] += 1
-        if reply["status"] and reply["error"] not in ("refused", "unauthorized", "session_expired"):
+        is_verdict = reply.get("error") in ("refused", "unauthorized", "session_expired")
+        if reply["status"] and (not is_verdict or reply.get("code") == "gate_failed"):
             raise ClusterError(f"{msg} has failed: {reply}")
         return reply
 
