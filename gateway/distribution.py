@@ -32,7 +32,7 @@ from gateway.input_router import InputRouter
 from gateway.routing import home_of_user
 from gateway.worker_link import WorkerLink
 
-# looked up once for the message path: reading an enum member is slow in Python 3.11
+# looked up once for the message path
 _REPLY = int(OutputKind.REPLY)
 _EVENT = int(OutputKind.EVENT)
 _VOLATILE = int(OutputKind.VOLATILE)

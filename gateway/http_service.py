@@ -125,7 +125,7 @@ class HttpService:
         """Answer a request of a client, now or later."""
         try:
             is_foreign = self._is_foreign(exchange)
-        except (MultipleValuesError, ValueError):
+        except MultipleValuesError, ValueError:
             client.refuse(ClientError("bad_message", "a header of this request is invalid"))
             return
         ask_worker = partial(self._ask, client, exchange, is_foreign)

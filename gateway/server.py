@@ -88,7 +88,7 @@ RELOAD_INTERVAL_S: Final = 30.0
 MIN_RATE_INTERVAL_S: Final = 0.5
 """Minimum interval over which the request rate is computed; shorter samples are too noisy."""
 
-# looked up once for the message path: reading an enum member is slow in Python 3.11
+# looked up once for the message path
 _AVAILABLE = Availability.AVAILABLE
 _UNAVAILABLE = Availability.UNAVAILABLE
 _OVERLOADED = Availability.OVERLOADED

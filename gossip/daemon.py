@@ -136,7 +136,7 @@ async def _report_failure(
     try:
         heartbeats = StartupFailure(identity, folder.next_incarnation(), reason, folder.keep_incarnation)
         await startup_failure.publish(loop, context, options.locations, identity, heartbeats)
-    except (OSError, ClusterError):
+    except OSError, ClusterError:
         return  # the caller reports the first error
 
 

@@ -76,7 +76,7 @@ class WebFileSync:
     def _answer(self, payload: bytes) -> bytes:
         try:
             return pack_record(self._reply(_REQUESTS.decode(payload)))
-        except (msgspec.DecodeError, ClusterError, OSError):
+        except msgspec.DecodeError, ClusterError, OSError:
             return pack_record(Chunk(b""))  # the client notices that the hash or the type is wrong
 
     def _reply(self, request: FilesRequest) -> FilesState | Manifest | Chunk:

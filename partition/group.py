@@ -60,7 +60,7 @@ from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.operations import Wake
 from partition.objects.store import Store
 
-# Cached for the hot path, because Enum members are slow to look up in Python 3.11.
+# Looked up once, for the hot path.
 _CALL, _REPLY = int(RequestKind.CALL), OutputKind.REPLY
 
 DEFAULT_LIMITS = Limits()

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: node:22-bookworm # Debian 12 as root, with Node.js, g++ and Git
+      image: node:26-bookworm # Debian 12 as root, with Node.js, g++ and Git
       # Tests create network namespaces and mounts, and kill processes whose children an init must reap.
       options: --privileged --init --shm-size=2g --sysctl net.ipv6.conf.all.disable_ipv6=0
     env:
@@ -36,14 +36,18 @@ jobs:
         run: |
           chown -R root:root "$GITHUB_WORKSPACE" "$HOME"
           apt-get update -qq
-          apt-get install -yqq --no-install-recommends python3-dev python3-venv systemd
+          apt-get install -yqq --no-install-recommends python3-venv systemd
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - name: Install Python
+        # Debian's own is older, and the builds of setup-python need a newer glibc.
+        run: |
+          micromamba create -qy --prefix /opt/python --override-channels --channel conda-forge "python=$(cat .python-version)"
+          echo /opt/python/bin >>"$GITHUB_PATH"
       - if: env.RELEASE == 'false'
         run: .ci/run
         timeout-minutes: 30
-      - if: env.RELEASE == 'true'
-        uses: mamba-org/setup-micromamba@v3
-        with:
-          init-shell: none
       - if: env.RELEASE == 'true'
         run: .ci/run --release
 
@@ -61,7 +65,7 @@ jobs:
       - uses: actions/setup-python@v7
         id: python
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - if: runner.os == 'macOS'
         run: ./cs test tests/smoke tests/unit/system
         env:

@@ -25,5 +25,5 @@ def login_name() -> str:
     """Return the name of the account that runs this process."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # an account without a name, as in some containers
+    except KeyError, OSError:  # an account without a name, as in some containers
         return ""

@@ -48,7 +48,7 @@ def parse_duration(text: str) -> timedelta | None:
         return None
     try:
         return timedelta(seconds=sum(float(count) * _UNIT_SECONDS[unit] for count, unit in amounts))
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         return None
 
 
@@ -179,7 +179,7 @@ def parse_past_time(text: str, now: datetime | None = None, zone: tzinfo | None 
         shown = format_local_time(moment, zone)
     except UnclearTime as error:
         raise ValueError(f"{text!r} {error}") from None
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(
             f"{text!r} is not a valid time; use, for example, 2026-12-22 14:05, yesterday 18:30 or 14:05 "
             f"({now.astimezone(zone).tzname()}), or an age such as 90m, 2h or 3d"

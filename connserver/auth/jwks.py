@@ -297,5 +297,5 @@ def _read(data: bytes, address: str) -> CachedJwks:
         if document["address"] != address:
             return CachedJwks()
         return replace(known, tried=tuple(known.tried))
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         return CachedJwks()

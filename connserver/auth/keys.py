@@ -201,7 +201,7 @@ def _is_meant_as_jwks(content: bytes) -> bool:
     try:
         text = decode_text(content)
         return '"kty"' in text or isinstance(json.loads(text), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

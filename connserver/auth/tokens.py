@@ -212,7 +212,7 @@ def unverified_claim(token: str, name: str) -> list[str]:
     """The strings in a claim such as `iss` or `aud`, without checking the signature; [] if unreadable."""
     try:
         value = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))[name]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return []
     items = value if isinstance(value, list) else [value]
     return [item for item in items if isinstance(item, str)]

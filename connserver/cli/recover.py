@@ -153,7 +153,7 @@ def describe_deletion(config: ClusterConfig, groups: list[int]) -> str:
         with counting(config, ChangingText().show) as connection:
             contents = count_contents(connection, groups)
         amount = f"{counted(contents.objects, 'object')} and {counted(contents.history_rows, 'row')} of"
-    except (ClusterError, StorageError):
+    except ClusterError, StorageError:
         amount = "all objects (they could not be counted) and the"
     which = f"group{'s' if len(groups) > 1 else ''} {', '.join(map(str, groups))}"
     return (

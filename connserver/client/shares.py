@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, cast
+from typing import Any, Generic, TypeVar, cast
 
 from connserver.client.events import SharedChange
 from connserver.client.reading import seconds
@@ -14,15 +14,7 @@ from connserver.client.timeline import Timeline, Timing
 from connserver.protocol import shared_changes
 from connserver.protocol.model import Message, Value
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    S = TypeVar("S", default=dict[str, Any])
-else:
-    from typing import TypeVar
-
-    S = TypeVar("S")
-
+S = TypeVar("S", default=dict[str, Any])
 Tell = Callable[[SharedChange], object]
 Entry = tuple[str, str | None]
 """A field and, if its value is a map, a key in it."""

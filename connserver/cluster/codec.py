@@ -60,7 +60,7 @@ def _name_error_path(packed: bytes | memoryview, problem: str) -> str:
     try:
         tag = _read_tag(_read_items(packed)[0])
         message = next(kind for kind in _MESSAGES if kind.__struct_config__.tag == tag)
-    except (WireError, LookupError, StopIteration):
+    except WireError, LookupError, StopIteration:
         return problem
     fields = ("tag", *message.__struct_fields__)
     return f"{message.__name__}: " + re.sub(r"\$\[(\d+)\]", lambda match: fields[int(match[1])], problem)

@@ -140,7 +140,7 @@ def stored_settings(folder: Path) -> NodeSettings:
         settings = NodeSettings(in_force, document["file"], document["is_edited"], tuple(document["led"]))
         is_failed, is_removed = document.get("is_failed", False), document.get("is_removed", False)
         return replace(settings, is_failed=is_failed, is_removed=is_removed, base=document.get("base", ""))
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return NodeSettings()
 
 

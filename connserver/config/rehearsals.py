@@ -26,7 +26,7 @@ def read_purpose(config: ClusterConfig) -> Purpose:
     """Return NONE if the machine has restored no game data from elsewhere."""
     try:
         return Purpose(system.read_file(_file(config)).decode().strip())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Purpose.NONE
 
 

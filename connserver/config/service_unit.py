@@ -37,7 +37,7 @@ def read_unit(file: Path) -> ServiceUnit | None:
         cluster_file, state_dir = (
             Path(words[words.index(flag) + 1]) for flag in ("--cluster", "--state-dir")
         )
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     return ServiceUnit(file.stem, Path(words[0]), cluster_file, state_dir, account)
 

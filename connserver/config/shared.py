@@ -42,7 +42,7 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
         known = {
             name: _drop_unknown(hints[name], document[name]) for name, _ in _sections() if name in document
         }
-    except (TypeError, AttributeError, RecursionError):
+    except TypeError, AttributeError, RecursionError:
         known = {}
     if "nodes" not in known:
         raise ValueError("these are not valid cluster settings")

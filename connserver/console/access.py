@@ -74,7 +74,7 @@ class Access:
     def _claims(self, text: str, use: str) -> dict[str, Any]:
         try:
             claims = jwt.decode(text, self._key, algorithms=[ALGORITHM]).claims
-        except (JoseError, ValueError):
+        except JoseError, ValueError:
             raise LoginNeeded(f"you are not logged in: {REMEDY}") from None
         if claims["use"] != use:  # or a used token would work as a pass, and a pass could renew itself
             raise LoginNeeded(f"you are not logged in: {REMEDY}")

@@ -111,7 +111,7 @@ class Sources:
 def _plugin_name(folder: Path) -> str:
     try:
         return str(tomllib.loads(decode_text((folder / "plugin.toml").read_bytes())).get("name", ""))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

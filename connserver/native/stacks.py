@@ -74,7 +74,7 @@ def _look_up(library: str, offsets: list[str]) -> list[str]:
     command = ["addr2line", "--functions", "--inlines", "--demangle", "--exe", library, *offsets]
     try:
         output = subprocess.run(command, capture_output=True, check=True, timeout=LOOKUP_TIMEOUT_S).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return [f"{library}+{offset}" for offset in offsets]
     lines = output.decode(errors="replace").splitlines()
     return [

@@ -43,7 +43,7 @@ class Schedule(Struct, frozen=True):
             raise ValueError(f"schedule {self.when!r}: write '08:00', 'monday 08:00' or '1 08:00'")
         try:
             ZoneInfo(self.zone)
-        except (ValueError, OSError, LookupError):
+        except ValueError, OSError, LookupError:
             raise ValueError(
                 f"schedule: {self.zone!r} is not a time zone; write an IANA name such as 'Europe/Berlin'"
             ) from None

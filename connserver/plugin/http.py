@@ -88,7 +88,7 @@ class HttpRequest:
             return json.loads(
                 self.body, object_hook=make_object, parse_constant=_parse_finite, parse_float=_parse_finite
             )
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ClientError("bad_message", "the body is not valid JSON") from None
 
     def verify_hmac(
@@ -191,7 +191,7 @@ def _serialize(body: Any, error: ValueError) -> tuple[str, Value]:
         if isinstance(body, str):
             return TEXT, outgoing(body.encode())
         return JSON, outgoing(json.dumps(body, allow_nan=False, separators=(",", ":")).encode())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise error from None
 
 

@@ -151,5 +151,5 @@ def installed_version(name: str) -> str:
     """Return the version of a library that a new process would import, or ""."""
     try:
         return metadata.version(name) or ""
-    except (metadata.PackageNotFoundError, KeyError, OSError):  # also while pip replaces it
+    except metadata.PackageNotFoundError, KeyError, OSError:  # also while pip replaces it
         return ""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic, TypeVar
 
 from connserver.errors import ClientError
 from connserver.limits import CLAIMS_BYTES, LARGEST_INTEGER, SESSION_ROLES
@@ -16,15 +16,8 @@ from connserver.plugin.values import outgoing_fields
 from connserver.protocol.model import Message, Value, is_name, pack
 from connserver.protocol.plain_values import to_plain
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    T = TypeVar("T", covariant=True, default=Any)
-    V = TypeVar("V", covariant=True, default=Value)
-else:  # defaults need Python 3.13
-    from typing import TypeVar
-
-    T, V = TypeVar("T"), TypeVar("V")
+T = TypeVar("T", covariant=True, default=Any)
+V = TypeVar("V", covariant=True, default=Value)
 
 
 @dataclass(frozen=True, slots=True)

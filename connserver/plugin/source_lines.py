@@ -100,7 +100,7 @@ def class_syntax(cls: type) -> tuple[str, ast.ClassDef] | None:
         lines, first = inspect.getsourcelines(cls)
         file = inspect.getsourcefile(cls)
         (body,) = ast.parse(dedent("".join(lines))).body
-    except (OSError, TypeError, ValueError, SyntaxError):
+    except OSError, TypeError, ValueError, SyntaxError:
         return None
     return (file, ast.increment_lineno(body, first - 1)) if file and isinstance(body, ast.ClassDef) else None
 

@@ -184,8 +184,7 @@ _PLAIN_CLASSES: Final = {"text": str, "integer": int, "number": float, "bytes": 
 _SEQUENCES: Final = {list: None, abc.Sequence: None, set: set, abc.Set: set, frozenset: frozenset}
 _CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, Counter)
 _RECURSIVE: Final = "it contains itself: write Any for the inner one"
-_MEMBER_QUALIFIERS: Final = ("Required", "NotRequired", "ReadOnly")
-"""By name, because `typing.ReadOnly` needs Python 3.13."""
+_MEMBER_QUALIFIERS: Final = (typing.Required, typing.NotRequired, typing.ReadOnly)
 MAX_ALIAS_DEPTH: Final = 4
 """A generic alias can occur in its own arguments, as in `Pair[Pair[int]]`; deeper, it is recursive."""
 
@@ -194,7 +193,7 @@ def read_annotation(annotation: Any, enclosing: tuple[Any, ...] = ()) -> Type:
     """Parse an annotation. `enclosing` holds the enclosing TypedDicts and aliases, to detect recursion."""
     try:
         return _PRIMITIVES[annotation]
-    except (KeyError, TypeError):  # the metadata of `Annotated` need not be hashable
+    except KeyError, TypeError:  # the metadata of `Annotated` need not be hashable
         pass
     if is_built_in(annotation):  # it cannot contain a plugin's class, which must stay out of the cache's key
         enclosing = tuple(filter(is_built_in, enclosing))
@@ -205,11 +204,11 @@ def read_annotation(annotation: Any, enclosing: tuple[Any, ...] = ()) -> Type:
     if isinstance(annotation, type) and (known := _class(annotation, enclosing)) is not None:
         return known
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
-    if type(origin or annotation).__name__ == "TypeAliasType":  # Python 3.11 lacks the class
+    if isinstance(origin or annotation, typing.TypeAliasType):
         return _alias(origin or annotation, arguments, enclosing)
     if origin is typing.Annotated:
         return _annotated(annotation, enclosing)
-    if getattr(origin, "_name", "") in _MEMBER_QUALIFIERS:
+    if origin in _MEMBER_QUALIFIERS:
         return read_annotation(arguments[0], enclosing)
     if origin is typing.Literal:
         return _choice(annotation, arguments)

@@ -167,6 +167,6 @@ def _constraint(option: str, limit: Any) -> Constraint:
 def _is_pattern(pattern: Any) -> bool:
     try:
         re.compile(pattern)
-    except (re.error, TypeError):
+    except re.error, TypeError:
         return False
     return True

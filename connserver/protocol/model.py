@@ -277,7 +277,7 @@ def unpack_trusted(data: bytes) -> Message:
     """
     try:
         return _decode_trusted(data)
-    except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
+    except ValueError, TypeError, RecursionError, msgpack.UnpackException:
         return unpack(data)  # raises an error that says what is wrong
 
 

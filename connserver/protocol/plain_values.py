@@ -38,7 +38,7 @@ class Scalar(Struct, frozen=True):
         """Return the value for a plain form, or raise ValueError."""
         try:
             return self.parse(plain)
-        except (ValueError, TypeError, ArithmeticError, AttributeError):
+        except ValueError, TypeError, ArithmeticError, AttributeError:
             actual = plain if type(plain) in (int, float) else shown(plain)
             raise ValueError(f"must be {self.description}, not {actual}") from None
 

@@ -63,7 +63,7 @@ class HttpService:
         """Return the JSON object in a response. Anything else, such as a maintenance page, is an outage."""
         try:
             body = response.json()
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             body = None
         if not isinstance(body, dict):
             raise ProviderUnavailable(self.title, f"has sent an invalid reply (HTTP {response.status_code})")

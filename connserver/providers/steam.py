@@ -182,7 +182,7 @@ class SteamStore(OrderingStore):
         try:
             if self._query(order.id, order.is_sandbox):
                 return
-        except (Refused, ProviderError):
+        except Refused, ProviderError:
             if failure.errorcode not in REFUSALS:  # those tell the player more
                 raise
         if failure.errorcode in REFUSALS:

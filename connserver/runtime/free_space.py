@@ -66,7 +66,7 @@ def _cgroup_memory(cgroup: Path, reclaimable: tuple[str, ...]) -> tuple[int, int
         stat = dict(line.split() for line in (cgroup / "memory.stat").read_text("ascii").splitlines())
         # In cgroup v1, only the totals include the cgroups below this one.
         free = limit - used + sum(int(stat.get(f"total_{name}", stat.get(name, 0))) for name in reclaimable)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, 0, ""
     return free, limit, cgroup.name if cgroup.suffix in (".service", ".slice") else "the container"
 

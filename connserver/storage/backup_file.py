@@ -144,7 +144,7 @@ class BackupFile(Struct, frozen=True):
                 index = bisect_left(changed, oid)
                 if index == len(changed) or changed[index] != oid:
                     yield row
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise self.unreadable(table) from None
 
     def unreadable(self, table: Table) -> StorageError:
@@ -235,7 +235,7 @@ def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
             layout = int(cluster["format"] or 0)
             name = str(cluster["name"])
             groups = int(cluster["partition_groups"] or 0)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             continue
         yield BackupFile(
             path, programs, namespace, name, groups, schema, layout, cluster_id=str(cluster.get("id") or "")

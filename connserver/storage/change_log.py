@@ -138,7 +138,7 @@ def begin_cut(
     return Cut(Header(latest.chain, first, last, tables, between), dict(labels.fetchall()), lag_s)
 
 
-def changed_rows(connection: BoundedConnection, header: Header) -> Generator[Row, None, None]:
+def changed_rows(connection: BoundedConnection, header: Header) -> Generator[Row]:
     """Yield the rows of the cut that this connection has begun."""
     with connection.cursor(name="changed", binary=True) as cursor:
         cursor.execute(READ_ROWS, (header.first,))

@@ -78,7 +78,7 @@ def programs_version(folder: Path) -> int:
             timeout=VERSION_TIMEOUT_S,
             check=False,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return 0
     version = _VERSION.match(result.stdout)
     return int(version[1]) if version else 0

@@ -417,7 +417,7 @@ class EmbeddedPostgres:
         try:
             lines = (self._data / "postmaster.pid").read_text("utf-8", "replace").splitlines()
             return int(lines[0]) == pid and lines[READY_LINE].strip() == "ready"
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return False
 
     def _output_file(self) -> Path:

@@ -156,7 +156,7 @@ def _values(path: Path, offset: int) -> Iterator[Any]:
         for chunk in _chunks(path, offset):
             unpacker.feed(chunk)
             yield from unpacker
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         raise _damaged(path, "a row cannot be read") from None
 
 

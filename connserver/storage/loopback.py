@@ -82,6 +82,6 @@ def client_options(host: str) -> dict[str, str]:
     try:
         with open(Path(host, ADDRESS_FILE), encoding="ascii", opener=system.open_descriptor) as file:
             port, password = file.read().split()
-    except (FileNotFoundError, ValueError):  # a power failure can leave it empty
+    except FileNotFoundError, ValueError:  # a power failure can leave it empty
         raise ConnectionRefusedError("the embedded server is not running") from None
     return {**CLIENT_OPTIONS, "port": port, "password": password}

@@ -93,7 +93,7 @@ def client_options(host: str) -> dict[str, str]:
     try:
         host, port, generation = system.read_file(sockets / REDIRECT_FILE).decode().split()
         return _client_options(sockets, host, port, int(generation))
-    except (OSError, ValueError):  # a power failure can leave it empty
+    except OSError, ValueError:  # a power failure can leave it empty
         return {}
 
 

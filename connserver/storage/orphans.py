@@ -70,7 +70,7 @@ def names_unknown_process(pid_file: Path, account: Account) -> bool:
     try:
         pid = int(pid_file.read_text("ascii", "replace").split("\n", 1)[0])
         return _inspect(psutil.Process(abs(pid)), account) == ("", "")
-    except (OSError, ValueError, psutil.NoSuchProcess):  # a zombie counts as gone
+    except OSError, ValueError, psutil.NoSuchProcess:  # a zombie counts as gone
         return False
 
 

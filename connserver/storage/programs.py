@@ -99,7 +99,7 @@ def _can_run(account: Account, folder: Path) -> bool:
         result = account.run([postgres.program(folder, "postgres"), "-V"])
     except subprocess.TimeoutExpired as error:
         raise StorageError(f"{folder / 'postgres'} -V did not answer within 30 s") from error
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return result.returncode == 0 and _VERSION.match(result.stdout) is not None
 

@@ -44,7 +44,7 @@ def replacement_file(config: ClusterConfig) -> Path:
 def _read(config: ClusterConfig) -> _Stored:
     try:
         return msgspec.json.decode(system.read_file(replacement_file(config)), type=_Stored)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return _Stored()  # the other nodes supply it again
 
 

@@ -228,7 +228,7 @@ def read_refusal(folder: Path) -> str:
     """Return why the supervisor has refused the settings that a command wrote last, or ""."""
     try:
         return str(json.loads(system.read_file(folder / FILE)).get("refusal", ""))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -99,7 +99,7 @@ def cpu_wait(pid: int) -> tuple[float, bool]:
     try:
         waited_ns = int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[1])
         state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0, False
     return waited_ns / 1e9, state == b"T"
 
@@ -108,7 +108,7 @@ def idle_cpu_s() -> float:
     """The sum of the seconds that this machine's CPU cores have been idle. Only Linux tells."""
     try:
         return float(Path("/proc/uptime").read_bytes().split()[1])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
 
 

@@ -38,7 +38,7 @@ else:
             libuv = ctypes.PyDLL(uvloop.loop.__file__)
             configure, idle_ns = libuv.uv_loop_configure, libuv.uv_metrics_idle_time
             capsule = uvloop.loop.libuv_get_loop_t_ptr(loop)  # type: ignore[attr-defined]
-        except (OSError, AttributeError):  # this build does not export them
+        except OSError, AttributeError:  # this build does not export them
             return None
         signature = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)
         pointer = ctypes.c_void_p(signature(("PyCapsule_GetPointer", ctypes.pythonapi))(capsule, None))

@@ -187,7 +187,7 @@ def started_at(pid: int) -> int:
         try:
             # The name may contain anything. After it come the state, 18 more fields and the start time.
             fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return 0
         return 0 if fields[0] in (b"Z", b"X") else int(fields[19])
     import psutil

@@ -133,7 +133,7 @@ def raise_open_files_limit(wanted: int) -> int:
     while limit > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-        except (ValueError, OSError):  # macOS reports no hard limit, but has one
+        except ValueError, OSError:  # macOS reports no hard limit, but has one
             limit = limit * 3 // 4
         else:
             return limit
@@ -237,7 +237,7 @@ def free_swap() -> int:
     """The bytes of unused swap space; 0 if that is unknown."""
     try:
         return int(Path("/proc/meminfo").read_text("utf-8").partition("SwapFree:")[2].split()[0]) << 10
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 
@@ -256,5 +256,5 @@ def oom_kills(statistics: Path = Path("/proc/vmstat")) -> int:
     """How many processes the kernel has killed for lack of memory, in any cgroup; 0 if that is unknown."""
     try:
         return int(dict(line.split() for line in statistics.read_text("utf-8").splitlines())["oom_kill"])
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         return 0

@@ -112,7 +112,7 @@ def may_bind_port(pid: int, port: int) -> bool:
         return port >= lowest or bool(
             int(status.partition(b"CapEff:")[2].split()[0], 16) & _CAP_NET_BIND_SERVICE
         )
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return True
 
 

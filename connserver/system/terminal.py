@@ -54,7 +54,7 @@ def is_terminal(stream: IO[Any] | None) -> bool:
             and stream.isatty()
             and (sys.platform != "win32" or is_console(stream.fileno()))
         )
-    except (OSError, ValueError):  # closed, or replaced
+    except OSError, ValueError:  # closed, or replaced
         return False
 
 
@@ -62,7 +62,7 @@ def can_read_terminal() -> bool:
     """Whether standard input is a terminal, and this process is its foreground job."""
     try:
         descriptor = sys.stdin.fileno()
-    except (AttributeError, OSError, ValueError):  # closed, or replaced
+    except AttributeError, OSError, ValueError:  # closed, or replaced
         return False
     if sys.platform == "win32":
         return is_console(descriptor)

@@ -16,7 +16,7 @@ def packed_address(host: str) -> bytes | None:
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             return socket.inet_pton(family, host)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return None
 

@@ -59,7 +59,6 @@ def install_command(extra: str, environment: Path = Path(sys.prefix)) -> str:
         requirement.partition(";")[0].strip()
         for requirement in requires("connserver") or ()
         if f"extra == '{extra}'" in requirement
-        and not (requirement.startswith("backports") and sys.version_info >= (3, 14))
     ]
     python = system.environment_python(environment)
     if (environment / "pipx_metadata.json").exists():

@@ -146,7 +146,7 @@ class Resolver:
                 addresses = _accepting_first(addresses, port)
             self._cache[name] = addresses
             self._write_cache(name, addresses)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             if not addresses:
                 lookup.failed_at = time.monotonic()
         finally:

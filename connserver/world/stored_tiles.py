@@ -48,5 +48,5 @@ def changes_in(chunk: Mapping[str, Any] | None) -> Changes:
     """Return the tiles of a chunk that differ from the map, by layer."""
     try:
         return read_changes((chunk or {}).get("changes", b""))
-    except (zlib.error, DecodeError):
+    except zlib.error, DecodeError:
         return {}  # as players see a damaged chunk

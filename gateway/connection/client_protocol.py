@@ -69,7 +69,7 @@ ELSEWHERE: Final = CloseConnection(
 UNREAD_SHARE: Final = 4
 """A client's requests are not processed while more than a quarter of `unsent_bytes` is unread."""
 
-_BOUND = ConnectionState.BOUND  # looked up once: reading an enum member is slow in Python 3.11
+_BOUND = ConnectionState.BOUND  # looked up once, for the message path
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log, per_s=1.0, burst=20)

@@ -80,7 +80,7 @@ def handshake(
         return None, [Send(http.without_body(data) if method == "HEAD" else data)]
     try:
         answer = http.answer(request, method, pages, problem, is_http_1_0=is_http_1_0)
-    except (MultipleValuesError, ValueError):
+    except MultipleValuesError, ValueError:
         answer = [Send(http.invalid("A header of this request is invalid."))]
     if answer is None:
         return None

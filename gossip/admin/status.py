@@ -187,7 +187,7 @@ def timestamp(unix_ms: int) -> str:
     """Format a time as ISO 8601 in UTC, to the second. An invalid time becomes the Unix epoch."""
     try:
         return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return "1970-01-01T00:00:00Z"
 
 

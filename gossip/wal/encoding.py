@@ -185,7 +185,7 @@ def _decode(kind: int, group: int, body: bytes) -> Record | None:
         return cls(GroupId(group), Entry(op, view, crc, body[_ENTRY.size :]))
     try:
         return _READERS[kind](body)  # type: ignore[no-any-return]
-    except (KeyError, WireError):
+    except KeyError, WireError:
         return None
 
 

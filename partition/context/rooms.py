@@ -41,7 +41,7 @@ def checked_place(at: tuple[float, float]) -> tuple[float, float]:
     """Return the coordinates (x, y); ValueError if they are invalid."""
     try:
         x, y = map(float, at)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError(f"a position must be two numbers (x, y), not {at!r}") from None
     if not (isfinite(x) and isfinite(y) and max(abs(x), abs(y)) <= LARGEST_INTEGER):
         raise ValueError(f"the coordinates of a position must be within ±(2^53-1), not {at!r}")

@@ -62,7 +62,7 @@ def user_id(what: str, user: Member | Target) -> int:
         raise TypeError(f"{what}: `user` must be a Member or a user, not a {type(user).__name__}")
     try:
         return oid_of(user.user if isinstance(user, Member) else user)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(
             f"{what}: `user` must be a Member, a user object or its Ref, not {user!r}; for a login name, use "
             "ctx.objects.user(name)"

@@ -56,7 +56,7 @@ def _read(image: Image, record: type[R]) -> R | None:
     except WireError:
         try:
             decoded = _reader(record)(_pack(read_fields(image)))
-        except (DamagedObject, WireError):
+        except DamagedObject, WireError:
             return None
     return decoded
 
@@ -177,7 +177,7 @@ class SystemObjects:
             data = list(islice(all_data, PROGRESS_OBJECTS))
             try:
                 yield from zip(oids, list(map(decode, data)), strict=True)
-            except (msgspec.DecodeError, RecursionError):
+            except msgspec.DecodeError, RecursionError:
                 records = ((oid, self.get(oid, record)) for oid in oids)
                 yield from ((oid, decoded) for oid, decoded in records if decoded is not None)
 

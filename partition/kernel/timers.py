@@ -176,7 +176,7 @@ class Timers:
             try:
                 target, name, method, due, arguments = _required_fields(stored)
                 method = sys.intern(method)  # or a new primary would need more memory than the former
-            except (KeyError, TypeError):
+            except KeyError, TypeError:
                 continue  # damaged
             timer = Timer(
                 oid=oid,

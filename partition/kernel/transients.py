@@ -105,7 +105,7 @@ class Transients:
         stored = self._store.snapshots_in(partition)
         try:
             unpaged = dict(zip(stored, map(_decode_snapshot, stored.values()), strict=True))
-        except (DecodeError, UnicodeDecodeError, RecursionError):
+        except DecodeError, UnicodeDecodeError, RecursionError:
             unpaged = dict(self._objects.in_partition(StoredSnapshot, partition))
         parts = self._objects.in_partition(StoredPart, partition)
         if self._indexed is not None and partition not in self._indexed:

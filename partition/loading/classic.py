@@ -230,7 +230,7 @@ class Server:
             return None
         try:
             return decode(encoding, stripped.encode(), LIMITS)
-        except (ClientError, UnicodeEncodeError):
+        except ClientError, UnicodeEncodeError:
             return None
 
     def __getattr__(self, name: str) -> NoReturn:

@@ -17,7 +17,7 @@ def function_syntax(function: Callable[..., Any]) -> ast.FunctionDef | None:
         code = function.__code__
         lines = inspect.findsource(code)[0]
         return _find_function("".join(lines), code.co_name, code.co_firstlineno, code.co_argcount)
-    except (AttributeError, OSError, ValueError, SyntaxError):
+    except AttributeError, OSError, ValueError, SyntaxError:
         return None
 
 

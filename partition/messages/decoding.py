@@ -156,6 +156,6 @@ def _legacy(body: bytes) -> Operation | None:
                 body=b"",
                 error=error,
             )
-    except (KeyError, IndexError, TypeError, ValueError, msgspec.ValidationError):
+    except KeyError, IndexError, TypeError, ValueError, msgspec.ValidationError:
         pass
     return None

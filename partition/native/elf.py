@@ -61,7 +61,7 @@ def read_elf(data: bytes | mmap, machine: str) -> Elf:
     """Parse a library. Raises ValueError unless it is built for `machine`, a `platform.machine()` name."""
     try:
         return _Reader(data, machine).read()
-    except (struct.error, IndexError, OverflowError):
+    except struct.error, IndexError, OverflowError:
         raise ValueError("the file is damaged: it is shorter than its headers say") from None
 
 

@@ -151,7 +151,7 @@ class LiveObjects:
         assert kind is not None
         try:
             conversion = convert(kind, image, self._unread_transients[oid])
-        except (PluginLoadError, DamagedObject):
+        except PluginLoadError, DamagedObject:
             return None  # the next callback that gets the object fails with the reason
         del self._unread_transients[oid]
         return conversion

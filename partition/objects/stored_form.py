@@ -80,7 +80,7 @@ def are_whole(images: list[bytes]) -> bool:
         return False
     try:
         values = _decode_values(b"".join([b"\xdd", len(images).to_bytes(4), *images]))  # as one array
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return list(map(len, values)) == list(map(len, images))
 

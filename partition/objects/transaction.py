@@ -472,7 +472,7 @@ class Transaction(Struct, eq=False):
                     assigned[name] = None
                 else:
                     attributes[name] = former
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return False
         if not assigned.keys().isdisjoint(kind.public):
             kind.check_public_size(live)

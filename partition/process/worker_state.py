@@ -160,7 +160,7 @@ class WorkerState:
         try:
             query = asyncio.to_thread(archived_group, self._access, self._group)
             archived = await asyncio.wait_for(query, EXIT_QUERY_TIMEOUT_S)
-        except (StorageError, TimeoutError):
+        except StorageError, TimeoutError:
             return False
         return archived.op >= role.archived and archived.owner.cluster_id == self._access.cluster_id
 

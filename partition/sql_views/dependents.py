@@ -57,6 +57,6 @@ def _try_script(connection: BoundedConnection, script: str) -> bool:
     try:
         with connection.transaction():
             connection.execute(script.encode())
-    except (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError):
+    except psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError:
         return False  # it uses a column that has changed, or we cannot act for its owner
     return True

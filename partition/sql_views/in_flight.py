@@ -79,5 +79,5 @@ def calls_in(in_flight: InFlight) -> Iterator[tuple[str | None, str | None, str]
 def _edited(image: Image, back: WriteBack) -> Image:
     try:
         return edited_image(image, back.edits)
-    except (DamagedObject, AttributeError, LookupError, TypeError):
+    except DamagedObject, AttributeError, LookupError, TypeError:
         return replace(image, data=b"")  # it is reported as unreadable, and the other rows stay current

@@ -390,7 +390,7 @@ class Cluster:
         try:
             scanned = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
             warn_of_notes(scanned.findings)
-        except (PluginLoadError, Warning):
+        except PluginLoadError, Warning:
             self._deploy(former)
             raise
         self._fixed = remember_options(self._fixed, running)

@@ -56,7 +56,7 @@ def with_folders(
         try:
             package = pack(folders[plugin.name])
             copy = loader.stage(package.data, str(folders[plugin.name]))
-        except (PluginLoadError, OSError):
+        except PluginLoadError, OSError:
             continue  # the chosen version stays
         if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
             level = plugin_set.level_of(plugin.chosen.digest)

@@ -53,7 +53,7 @@ async def nats_leader(ports: list[int]) -> int:
                 info = await stream.stream_info(STREAM)
                 if info.cluster is not None and info.cluster.leader:
                     return ports[int(info.cluster.leader.removeprefix("n"))]
-        except (OSError, nats.errors.Error):
+        except OSError, nats.errors.Error:
             pass  # the servers are not ready yet
         await asyncio.sleep(AGAIN_S)
 

@@ -23,7 +23,7 @@ EXTRAS = {
     "tests": "dev",
 }
 """The packages and modules that may import an extra's libraries."""
-STANDARD = {*sys.stdlib_module_names, "_typeshed", "compression"}  # `compression` is new in Python 3.14
+STANDARD = {*sys.stdlib_module_names, "_typeshed"}
 COMPETITORS = {"grpc", "nats"}
 """Libraries that benchmarks compare ConnServer with. They are installed manually."""
 
@@ -50,7 +50,7 @@ def imported_packages(node: ast.AST) -> Iterator[str]:
 
 
 def undeclared_imports() -> Iterator[str]:
-    distributions = {**packages_distributions(), "backports": ["backports.zstd"]}  # absent with Python 3.14
+    distributions = packages_distributions()
     declared = {extra: declared_libraries(extra) for extra in {None, *EXTRAS.values()}}
     benchmarks = {path.stem for path in (ROOT / "scripts" / "bench").iterdir()}
     for module, path in source_files(*PACKAGES, "plugins", "scripts", "tests").items():

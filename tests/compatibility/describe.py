@@ -48,7 +48,7 @@ def parameters(value: Any) -> list[list[Any]] | None:
         return None
     try:
         signature = inspect.signature(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [
         [

@@ -70,7 +70,7 @@ class Gateway:
             while text := await reader.readline():
                 if line is not self.is_deaf_to:
                     await self._take(line, json.loads(text))
-        except (ConnectionError, ValueError):
+        except ConnectionError, ValueError:
             pass
         finally:
             writer.close()

@@ -90,7 +90,7 @@ class Provider:
         try:
             port = self._chance.choice(self._ports)
             status, answer = send(port, "POST", "/pay", payment, {"X-Signature": signature})
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             time.sleep(0.05)  # its gateway was killed
             return False
         assert status in (200, 503), answer

@@ -73,7 +73,7 @@ class Provider:
         try:
             line.request("POST", "/pay", body, headers)
             status = line.getresponse().status
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
         finally:
             line.close()

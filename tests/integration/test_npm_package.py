@@ -80,7 +80,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (packed,) = folder.glob("*.tgz")
     npm.run(folder, "npm", "install", "--no-save", "--no-audit", f"./{packed.name}")
     driver = (HERE / "client_driver.js").read_text().replace("./connserver.js", "connserver")
-    (folder / "node_driver.js").write_text(f'import {{ WebSocket }} from "ws";\n{driver}')
+    (folder / "node_driver.js").write_text(driver)
     return folder
 
 
@@ -97,8 +97,7 @@ def site(cluster: Cluster, project: Path) -> Iterator[FolderSite]:
 
 
 def test_the_package_works_in_node(cluster: Cluster, project: Path) -> None:
-    """Runs without a global WebSocket, as in Node 20."""
-    play(cluster, [str(NODE), "--no-experimental-websocket", str(project / "node_driver.js")], "npm-")
+    play(cluster, [str(NODE), str(project / "node_driver.js")], "npm-")
 
 
 def test_type_declarations(project: Path) -> None:

@@ -115,7 +115,7 @@ def serves(cluster: Cluster) -> Any:
     def try_it(group: int) -> bool:
         try:
             enter(cluster, 0, names[group]).close()
-        except (AssertionError, OSError, Closed, TimeoutError):
+        except AssertionError, OSError, Closed, TimeoutError:
             return False
         return True
 
@@ -258,7 +258,7 @@ def read_to_the_end(voice: Voice) -> list[Message]:
             message = voice.receive()
             if message["msg"] == "room.message":
                 seen.append(message)
-    except (Closed, OSError, TimeoutError):
+    except Closed, OSError, TimeoutError:
         pass
     voice.close()
     return seen

@@ -140,7 +140,7 @@ class Run:
         while self.left > 0:
             try:
                 await asyncio.wait_for(self.connection(dice), 30)
-            except (ConnectionError, asyncio.IncompleteReadError):
+            except ConnectionError, asyncio.IncompleteReadError:
                 pass
 
     async def connection(self, dice: random.Random) -> None:
@@ -162,7 +162,7 @@ class Run:
                 writer.write(dice.choice(makers)(dice) + terminator)
                 await asyncio.wait_for(writer.drain(), WAIT_S)
             await self.leave(writer, reading, dice)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             pass
         finally:
             reading.cancel()

@@ -247,7 +247,7 @@ class Attachments:
                 with _web_path(folder, entry).open("rb") as file:
                     while chunk := file.read(CHUNK_BYTES):
                         crc = zlib.crc32(chunk, crc)
-            except (OSError, ClusterError):
+            except OSError, ClusterError:
                 return False
             if crc != entry.CRC:
                 return False
@@ -309,7 +309,7 @@ def _read(archive: ZipFile) -> Attachments:
         with archive.open(SETTINGS) as source:
             settings = source.read(MAX_SETTINGS_BYTES).decode()
         tomllib.loads(settings)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise BadZipFile(f"{SETTINGS} cannot be read") from None
     web_files = [entry for entry in archive.infolist() if entry.filename.startswith(WEB_PREFIX)]
     for entry in web_files:

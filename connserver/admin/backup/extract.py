@@ -56,7 +56,7 @@ class _Layout(NamedTuple):
             document = tomllib.loads(text)
             plugins = [str(plugin["path"]) for plugin in document.get("plugins", ())]
             name, web = document.get("cluster", {}).get("name", ""), document.get("gateway", {}).get("files")
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             return _Layout("", [], "")
         return _Layout(str(name), plugins, str(web or ""))
 
@@ -81,7 +81,7 @@ def _complete(file: Path, cluster_file: Path, progress: Progress) -> list[Path]:
     try:
         layout = _Layout.of(decode_text(cluster_file.read_bytes()))
         folders = {path: absolute(base, path) for path in (*layout.plugins, layout.web)}
-    except (OSError, UnicodeDecodeError, InvalidValue):
+    except OSError, UnicodeDecodeError, InvalidValue:
         return []  # loading the file reports that
     missing = {path for path, folder in folders.items() if _is_vacant(folder)}
     plugins = _plugins(file, layout, progress) if missing.intersection(layout.plugins) else {}

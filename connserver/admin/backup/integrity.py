@@ -24,7 +24,7 @@ def read_base(folder: Path, base: Base) -> BaseRecord | None:
     """Return None if the file is missing or damaged. A restore needs only its name."""
     try:
         return msgspec.json.decode((folder / base.name).read_bytes(), type=BaseRecord)
-    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

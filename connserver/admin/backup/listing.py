@@ -124,7 +124,7 @@ def _restorable_marks(catalog: Catalog) -> list[ListedMark]:
     for mark in catalog.marks:
         try:
             moment = games[mark.cluster_id].moment_at(mark.time)
-        except (KeyError, ClusterError):
+        except KeyError, ClusterError:
             continue  # its backups have expired
         marks.append(
             ListedMark(mark_name(mark), mark.label, mark.cluster_id, mark.time, moment.time, mark.code)

@@ -110,7 +110,7 @@ def grow_groups(
         progress.say("Spreading the primaries")
         spread = partial(balance.function, admin, progress=progress)
         retry(admin.clock, spread, (PartlyBalanced,), BALANCE_TIMEOUT_S, BALANCE_RETRY_S)
-    except (ClusterError, KeyboardInterrupt):
+    except ClusterError, KeyboardInterrupt:
         progress.say(f"For the remaining steps, run `cs-cluster group grow {plan.after}` again.")
         raise
     primaries = [route.node for route in admin.call(ListRoutes()).routes]

@@ -24,7 +24,7 @@ def has_empty_database(config: ClusterConfig) -> bool:
     try:
         with database_of_stopped(config, Locations(config)) as dsn:
             return database_owner(dsn) is None
-    except (ClusterError, StorageError):  # a restore deals with that
+    except ClusterError, StorageError:  # a restore deals with that
         return False
 
 

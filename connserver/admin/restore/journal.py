@@ -84,7 +84,7 @@ def read_journal(config: ClusterConfig, name: str = OPEN) -> Journal | None:
     file = restore_folder(config) / name
     try:
         return msgspec.json.decode(system.read_file(file), type=Journal)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, msgspec.DecodeError) as error:
         raise ClusterError(f"{file} cannot be read ({error}); check its owner and its disk") from None

@@ -12,7 +12,6 @@ _MONTH: Final = (
     "|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?"
 )
 _FORMULA: Final = r"[\t\r\n]|\s*+[-=+@\uff0d\uff1d\uff0b\uff20]"
-# Atomic groups, because Debian 12's Python 3.11.2 matches a possessive group, (?:…)*+, incorrectly.
 _NUMBER_OR_DATE: Final = (
     rf"(?>(?:[\s$€£¥(.]|{_MONTH}|(?<=[a-z])[-/,])*)\d(?>(?:[\d.,/:e%+\s$€£¥)-]|{_MONTH}|[ap]m)*)\Z"
 )

@@ -84,7 +84,7 @@ def _parse_json(value: Value) -> Value:
     try:
         parsed: Value = json.loads(value, parse_constant=_reject_constant)
         check_value(parsed, Limits())
-    except (ValueError, ClientError, RecursionError):
+    except ValueError, ClientError, RecursionError:
         return value
     return parsed
 

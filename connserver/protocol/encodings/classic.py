@@ -80,7 +80,7 @@ def head(data: bytes) -> list[tuple[str, Value]]:
     for line in islice(_head_lines(data), MAX_HEAD_LINES):
         try:
             fields.append((line[1].decode(), _unescape(line[2].decode())))
-        except (UnicodeDecodeError, ClientError):
+        except UnicodeDecodeError, ClientError:
             pass
     return fields
 

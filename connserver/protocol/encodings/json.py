@@ -24,7 +24,6 @@ from connserver.protocol.model import Message, Value, check_message, unique_map
 
 _separator = re.compile(rb'"[ \t\r\n]*:').findall
 
-# Atomic groups, because Debian 12's Python 3.11.2 matches a possessive group, (?:…)*+, incorrectly.
 _TEXT = rb'"[^"\\]*+(?>(?:\\.[^"\\]*+)*)(?:"|\\?\Z)'
 _tokens = re.compile(
     rb'[^][{}"]*+(?:([][{}])|(%b)(?>(?:[ \t\r\n]*+:[ \t\r\n]*+(?>(%b|[^][{},": \t\r\n]++(?!\Z))?))?)|\Z)'

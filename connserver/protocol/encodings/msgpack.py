@@ -72,7 +72,7 @@ def head(data: bytes) -> list[tuple[str, Value]]:
             name = _NAMES.get(data[start:middle])
             if name is not None and data[middle] not in _CONTAINERS:
                 fields.append((name, msgpack.unpackb(data[middle : reader.tell()])))
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         pass
     return fields
 

@@ -51,8 +51,7 @@ def resolve(root: Path, relative: PurePath) -> Path | None:
     try:
         if system.has_short_name(requested := root / relative):
             return None
-        # Path.resolve raises RuntimeError for a loop of links before Python 3.13.
-        path = Path(os.path.realpath(requested, strict=True))
+        path = requested.resolve(strict=True)
         is_served = path.is_relative_to(root) and not is_hidden(path.name) and path.is_file()
     except OSError:
         return None

@@ -80,7 +80,7 @@ class PublishedFiles:
         """Read the current manifest. If it is missing or damaged, any peer's version counts as newer."""
         try:
             return msgspec.json.decode(system.read_file(self.directory.with_name(MANIFEST)), type=Manifest)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return Manifest()
 
     def install(

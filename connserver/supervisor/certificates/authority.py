@@ -99,7 +99,7 @@ class Authority:
         try:
             with self._explaining_errors(), self._client() as acme:
                 suggested, ask_at = acme.renewal_time(pem)
-        except (NotIssued, x509.ExtensionNotFound):
+        except NotIssued, x509.ExtensionNotFound:
             return inf, RENEWAL_INFO_WAIT_S
         wait_s = min(max(ask_at.timestamp() - time.time(), 60.0), RENEWAL_INFO_WAIT_S)
         return suggested.timestamp() if suggested else inf, wait_s

@@ -179,7 +179,7 @@ class CertificateJob:
         """When the certificate begins and ends; both are 0 if it is missing or damaged."""
         try:
             certificate = x509.load_pem_x509_certificates(self._file.read_bytes())[0]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0.0, 0.0
         return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 

@@ -41,7 +41,7 @@ def read_console_request(folder: Path) -> ConsoleRequest | None:
             return None
         row = json.loads(system.read_file(file))
         return ConsoleRequest(str(Endpoint.parse(row["listen"])), str(row["key"]))
-    except (OSError, ValueError, TypeError, KeyError):  # a damaged file is replaced by the next command
+    except OSError, ValueError, TypeError, KeyError:  # a damaged file is replaced by the next command
         return None
 
 

@@ -51,7 +51,7 @@ def read_task(folder: Path) -> TaskState | None:
     """Return the state of the latest task, or None if there is none or it is unreadable."""
     try:
         return convert(json.loads(system.read_file(folder / FILE)), TaskState)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

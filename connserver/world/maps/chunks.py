@@ -240,5 +240,5 @@ def read_blockers(data: bytes) -> dict[int, Blocker]:
     """Reverse `pack_blockers`. A damaged value has none, until their zones report them again."""
     try:
         return msgpack.decode(zlib.decompress(data), type=dict[int, Blocker]) if data else {}
-    except (zlib.error, DecodeError):
+    except zlib.error, DecodeError:
         return {}

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Final
 
 from connserver import system
 from connserver.util.extras import require_extra
 
-LIBRARIES: Final = ("numpy", "tcod.path", *(("backports.zstd",) if sys.version_info < (3, 14) else ()))
+LIBRARIES: Final = ("numpy", "tcod.path")
 
 
 def import_libraries() -> None:

@@ -44,7 +44,7 @@ class InputArguments:
         if self._decoders is not None:
             try:
                 return astuple(self._decoders[is_json](data)), NO_KEYWORDS
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 pass
         if is_json:
             return self._signature.bind(decode(Encoding.JSON, bytes(data), self._limits, False))

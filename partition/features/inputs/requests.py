@@ -71,7 +71,7 @@ class InputRequests:
         is_json = body[0] < 0x80  # a MessagePack list begins with a byte above ASCII
         try:
             frame = _DECODERS[is_json](body)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return False  # the gateway has decoded it, so only the nesting can be too deep here
         sender = gateway, connection
         worlds = self._dispatcher.plugins.worlds

@@ -92,7 +92,7 @@ class Deadlines:
         try:
             room = self._store.live(oid)
             kind = self._kind_of(oid)
-        except (PluginLoadError, DamagedObject):
+        except PluginLoadError, DamagedObject:
             room = kind = None  # each callback on the object fails with the reason
         if room is not None and kind is not None:
             values = room.__dict__

@@ -65,7 +65,7 @@ class Cursors:
         """Return the position in a search's cursor. Raises ClientError."""
         try:
             return AESSIV(self.key).decrypt(urlsafe_b64decode(search.after + "=="), _scope(search))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise bad_cursor() from None
 
 

@@ -52,7 +52,7 @@ USER_REPLY_BYTES: Final = 4 * CACHE_BYTES
 """The limit on a user's cached replies, across all sessions, while memory is short."""
 ALWAYS_ALLOWED: Final = frozenset({"logout", "ping", "room.leave"})
 
-_REPLY = OutputKind.REPLY  # cached, because Enum members are slow to look up in Python 3.11
+_REPLY = OutputKind.REPLY  # looked up once, for the hot path
 
 
 class ClientCalls:

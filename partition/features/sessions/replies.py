@@ -17,7 +17,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Answered, TransactionEnded
 from partition.messages.pending_requests import PendingRequest, RequestKey, RequestSource
 
-_REPLY = OutputKind.REPLY  # Cached, because Enum members are slow to look up in Python 3.11.
+_REPLY = OutputKind.REPLY  # looked up once, for the hot path
 
 
 class ReplySender:

@@ -22,7 +22,7 @@ def followed_view(room: Object | None, follow: Follow, last: View | None) -> Vie
     try:
         entry = dict.__getitem__(room.__dict__[field], key)  # bypasses change tracking
         return float(entry[x]), float(entry[y]), radius
-    except (AttributeError, KeyError, TypeError, ValueError):  # a reload can also have changed the field
+    except AttributeError, KeyError, TypeError, ValueError:  # a reload can also have changed the field
         return last or NOWHERE
 
 

@@ -43,6 +43,6 @@ class Snapshot(Row):
                     for name, entry in fast[field.name].items()
                     if is_inside((entry[x], entry[y]), viewer.view)
                 }
-            except (AttributeError, KeyError, TypeError):  # a fast field can change without a migration
+            except AttributeError, KeyError, TypeError:  # a fast field can change without a migration
                 return None
         return Audience((*kind.shared, *kind.fast)).visible_state(stored | fast, viewer, key)

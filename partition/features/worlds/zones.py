@@ -143,7 +143,7 @@ class ZoneRegistry:
         """
         try:
             entity = self._store.live(body)
-        except (PluginLoadError, DamagedObject):
+        except PluginLoadError, DamagedObject:
             return None
         return entity if isinstance(entity, Entity) and entity.route else None
 

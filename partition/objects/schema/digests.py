@@ -14,7 +14,7 @@ from typing import Any, Final
 DYNAMIC_NAMES: Final = {"__file__", "__import__", "eval", "exec", "globals", "import_module", "open"}
 """With these, a function can reach code or data that its instructions do not name."""
 FILE_MODULES: Final = ("pathlib", "importlib", "pkgutil")
-GENERATED_ATTRIBUTES: Final = ("_abc_impl", "_hashable_values_", "_unhashable_values_")
+GENERATED_ATTRIBUTES: Final = ("__annotate_func__", "_abc_impl", "_hashable_values_", "_unhashable_values_")
 
 
 def digest_of(value: object) -> int:
@@ -86,7 +86,7 @@ def _contents_of_namespace(value: ModuleType | type) -> list[Any]:
     attributes = {
         name: each
         for name, each in vars(value).items()
-        if isinstance(each, FunctionType) or not (name.startswith("__") or name in GENERATED_ATTRIBUTES)
+        if name not in GENERATED_ATTRIBUTES and (isinstance(each, FunctionType) or not name.startswith("__"))
     }
     return [value.__name__, value.__bases__, attributes]
 

@@ -115,7 +115,7 @@ class FieldType:
             return None
         try:
             copy = self.decode(exact)
-        except (ValidationError, ValueError):
+        except ValidationError, ValueError:
             return None
         if copy != value:  # msgspec drops unknown members of a TypedDict
             return None
@@ -589,7 +589,7 @@ def _union(options: list[FieldType]) -> FieldType:
             try:
                 converted = option.from_stored(value)
                 option.check(converted)
-            except (ValueError, TypeError, AttributeError):
+            except ValueError, TypeError, AttributeError:
                 continue
             return converted
         return value
@@ -603,7 +603,7 @@ def _union(options: list[FieldType]) -> FieldType:
             try:
                 adapted = option.adapted(value, trial)
                 option.check(adapted)
-            except (ValueError, TypeError, AttributeError):
+            except ValueError, TypeError, AttributeError:
                 continue
             fitting.append((adapted, trial))
         if not fitting:

@@ -121,7 +121,7 @@ def take_remainders(fields: Fields) -> dict[int, Remainder]:
         return {}
     try:
         return _decode(fields.pop(REMAINDERS))
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return {}  # a game's migration may have changed them in stored data
 
 

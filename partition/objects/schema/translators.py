@@ -270,7 +270,7 @@ def misfit_of(type_: Type) -> Callable[[Any], float]:
         try:
             read = compiled.adapted(value, reading)
             compiled.check(read)
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             return inf
         # Reading is lenient: it can make a list of a string or a map, and a `Ref` of an integer.
         if type(read) is list and not isinstance(value, list):

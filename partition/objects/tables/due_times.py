@@ -42,7 +42,7 @@ def _span(timers: Rows) -> Span:
     """A damaged timer counts as due, so that the primary tries to recover it."""
     try:
         times = list(map(_decode, timers.values()))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return Span(0.0)
     repeating = (set_after(each.due, each.every_s) for each in times if each.in_period)
     return Span(min(map(_due, times), default=inf), max(repeating, default=0.0))

@@ -147,7 +147,7 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
         """Reverse `packed`. Without readable data, nothing is remembered."""
         try:
             return msgspec.msgpack.decode(zlib.decompress(data), type=Declarations)
-        except (zlib.error, msgspec.DecodeError):
+        except zlib.error, msgspec.DecodeError:
             return Declarations()
 
     def with_history(self, remembered: Declarations) -> Declarations:

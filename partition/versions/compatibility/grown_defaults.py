@@ -76,7 +76,7 @@ def _of_slots(old: Slot, new: Slot, path: Path) -> Iterator[Gain]:
 def _default(slot: Slot) -> Any:
     try:
         return literal_eval(slot.default)
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         return None
 
 

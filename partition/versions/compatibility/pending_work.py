@@ -263,7 +263,7 @@ class WorkScan:
                 signature.decode_result(values)
             else:
                 signature.bind_internal(after, _NO_RESULT if RESULT in self._old[name].shape.slots else None)
-        except (ClientError, ValueError):
+        except ClientError, ValueError:
             if cause := cause_of_failure(differences, values, after):
                 yield sentence(cause, f"so {name} cannot run {{}}")
             else:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import sys
-import threading
 from collections import Counter
 from inspect import CO_OPTIMIZED
 from pathlib import Path
-from types import CodeType, FrameType
-from typing import Any
+from sys import monitoring
+from types import CodeType
 
 import partition
 
@@ -30,30 +28,19 @@ def _all_lines(code: CodeType) -> set[int]:
 
 
 class Coverage:
-    """Measures from its creation on. That is almost free from Python 3.12 on, and otherwise slows runs."""
+    """Measures from its creation on."""
 
     def __init__(self) -> None:
         paths = [path for path in ROOT.rglob("*.py") if path.relative_to(ROOT).parts[0] not in EXCLUDED]
         self.missed = {str(path): _all_lines(compile(path.read_bytes(), path, "exec")) for path in paths}
         self._totals = {file: len(lines) for file, lines in self.missed.items()}
-        if monitoring := getattr(sys, "monitoring", None):
-            monitoring.use_tool_id(monitoring.COVERAGE_ID, "swarm")
-            monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, self._on_line)
-            monitoring.set_events(monitoring.COVERAGE_ID, monitoring.events.LINE)
-        else:
-            threading.settrace(self._trace)
-            sys.settrace(self._trace)
+        monitoring.use_tool_id(monitoring.COVERAGE_ID, "swarm")
+        monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, self._on_line)
+        monitoring.set_events(monitoring.COVERAGE_ID, monitoring.events.LINE)
 
     def _on_line(self, code: CodeType, line: int) -> object:
         self.missed.get(code.co_filename, set()).discard(line)
-        return sys.monitoring.DISABLE
-
-    def _trace(self, frame: FrameType, event: str, argument: object) -> Any:
-        missed = self.missed.get(frame.f_code.co_filename)
-        if not missed:
-            return None
-        missed.discard(frame.f_lineno)
-        return self._trace
+        return monitoring.DISABLE
 
     def report(self) -> list[str]:
         """Return a line for each folder, and one for the total."""

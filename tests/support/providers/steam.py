@@ -143,7 +143,7 @@ class SteamServer(ProviderServer):
         method, handler = routes[path]
         try:
             return handler(fields, path != request.path) if method == request.method else Reply(status=405)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return Reply(b"<h1>Bad Request</h1>", 400)
 
     def _change(self, order_id: str, status: str, *expected: str) -> None:

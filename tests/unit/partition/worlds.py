@@ -13,7 +13,7 @@ class Kept:
         self.turn = TurnBuilder()
         self.objects = SystemObjects(self.store, self.turn)
 
-    def reopen(self) -> "Kept":
+    def reopen(self) -> Kept:
         store = Store()
         store.load(list(self.store.images()))
         return Kept(store)

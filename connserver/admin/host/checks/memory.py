@@ -122,6 +122,6 @@ def _stored_sizes(config: ClusterConfig) -> dict[int, GroupSize]:
         with existing_database(config) as dsn, connect(dsn, "check", SIZE_BOUNDS) as connection:  # noqa: SIM117
             with storage_errors(dsn):
                 sizes = group_sizes(connection) if own_tables(connection) else {}
-    except (ClusterError, StorageError):
+    except ClusterError, StorageError:
         return {}
     return sizes if any(size.objects for size in sizes.values()) else {}

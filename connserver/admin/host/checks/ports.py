@@ -169,7 +169,7 @@ def _clusters_by_port(state_dir: Path) -> dict[int, _OtherCluster]:
                 for connection in process.net_connections("tcp"):
                     if connection.status == psutil.CONN_LISTEN:
                         clusters[connection.laddr.port] = _OtherCluster(lock.parent.name, down)
-        except (ClusterError, OSError, psutil.Error):
+        except ClusterError, OSError, psutil.Error:
             continue
     return clusters
 

@@ -210,7 +210,7 @@ def other_game(config: ClusterConfig) -> str:
         last = Path((folder / LAST_FILE).read_text("utf-8"))
         if last.parent == config.file.absolute().parent or not last.is_file():
             return ""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return (
         f"This reuses the game data of {last}, because both clusters are called {config.cluster.name!r}. A "
@@ -223,7 +223,7 @@ def missing_name(config: ClusterConfig) -> str:
     try:
         if "name" in tomllib.loads(decode_text(config.file.read_bytes())).get("cluster", {}):
             return ""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     name = config.cluster.name
     return (

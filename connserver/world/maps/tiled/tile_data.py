@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import base64
 import re
-import sys
 import zlib
+from compression import zstd
 from typing import Final
 
 import numpy as np
@@ -14,11 +14,6 @@ from numpy.typing import NDArray
 from connserver.world.maps.contents import MapError
 from connserver.world.maps.tiled.files import RESAVE
 from connserver.world.maps.tiled.schema import Block, Layer
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 ZLIB_OR_GZIP: Final = 32 + zlib.MAX_WBITS
 _is_csv: Final = re.compile(r"[0-9,\s]*").fullmatch

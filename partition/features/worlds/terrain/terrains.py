@@ -134,7 +134,7 @@ class Terrains:
                     terrain.ids.read_ground(read_ground(data.ground)), terrain.layers, rule
                 )
             changes = terrain.ids.read(read_changes(data.changes))
-        except (zlib.error, DecodeError):
+        except zlib.error, DecodeError:
             self._dispatcher.report(
                 f"the tiles in object {format_oid(oid)} are damaged, so its chunk appears unchanged; undo "
                 "its last change, or delete it"

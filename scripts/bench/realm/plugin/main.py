@@ -89,7 +89,7 @@ class Hero(Avatar):
     if HAS_TRANSACTIONS:
 
         @method("realm.give")
-        def give(self, ctx: Context, to: "Hero") -> None:
+        def give(self, ctx: Context, to: Hero) -> None:
             """Give a coin to any other hero, in one transaction."""
             self.purse -= 1
             to.purse += 1

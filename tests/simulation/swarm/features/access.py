@@ -118,7 +118,7 @@ class Access(Feature):
         attempt = fact.attempt(value)
         try:
             yield
-        except (NotFound, Retryable):
+        except NotFound, Retryable:
             fact.attempts.pop()
             raise
         acknowledge(self.world, attempt)

@@ -205,7 +205,7 @@ class Updates(Feature):
         self.world.note(f"UPDATE {change}")
         try:
             yield
-        except (Retryable, OutcomeUnknown, WorkerUnavailable):
+        except Retryable, OutcomeUnknown, WorkerUnavailable:
             raise
         except AmbiguousRollback as error:
             require("was cancelled before" in str(error), "a declared update is refused", change, error)

@@ -11,7 +11,7 @@ class Castle(Object):
     victories: int = 0
 
     @method("sieges.attack", create=True)
-    def attack(self, ctx: Context, attacker: Ref["Castle"], army: str, dice: int) -> None:
+    def attack(self, ctx: Context, attacker: Ref[Castle], army: str, dice: int) -> None:
         for wave in range(4):
             name = f"{army}.{wave}"
             due = self.attacks[name] = ctx.now + 0.05 + (dice >> 2 * wave) % 4 / 200
@@ -19,7 +19,7 @@ class Castle(Object):
             ctx.timer(name).set(land_attack, at=due, attacker=borrowed, name=name)
 
     @method("sieges.dodge")
-    def dodge(self, ctx: Context, rival: Ref["Castle"] | None) -> Reply:
+    def dodge(self, ctx: Context, rival: Ref[Castle] | None) -> Reply:
         """Send a request to this castle. The nodes' clocks differ, so it takes the time here."""
         if rival is None:
             return ctx.call(self, inspect_castle, sent=ctx.now)

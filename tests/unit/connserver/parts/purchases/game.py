@@ -23,7 +23,7 @@ class FakeSteam(FakeStore, OrderingStore):
 class Game:
     """`failure`: what the handlers that deliver and take back goods raise."""
 
-    current: ClassVar["Game"]
+    current: ClassVar[Game]
     """The game whose `failure` the handlers read, because games share their plugin."""
 
     def __init__(self, *, has_accounts: bool = False, **options: Any) -> None:

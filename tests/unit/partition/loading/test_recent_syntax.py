@@ -1,28 +1,19 @@
-"""Plugins can use the syntax of Pythons newer than 3.11.
-
-`scripts/trials/try-python` runs these tests with one.
-"""
+"""Plugins can use type statements, type parameters and lazy annotations."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
 
 from connserver.errors import PluginLoadError
 from partition.testing import TestWorld
-from tests.suites import NOT_APPLICABLE
 
 HEAD = """
 from typing import Literal, TypedDict
 from connserver import Context, Object, Plugin, RoomObject, shared
 plugin = Plugin("game", "1.0.0")
 """
-
-
-def needs(minor: int) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(sys.version_info < (3, minor), reason=f"{NOT_APPLICABLE}needs Python 3.{minor}")
 
 
 def plugin_with(code: str, directory: Path) -> Path:
@@ -33,7 +24,6 @@ def plugin_with(code: str, directory: Path) -> Path:
     return directory
 
 
-@needs(12)
 def test_type_aliases_are_checked_like_what_they_name(tmp_path: Path) -> None:
     code = """
 type Suit = Literal["hearts", "spades"]
@@ -53,7 +43,6 @@ def take(ctx: Context, me: Player, suit: Same[Suit] | None) -> None:
     assert world.fields(ann)["hands"] == {"left": {"top": ["hearts"]}}
 
 
-@needs(12)
 @pytest.mark.parametrize(
     ("alias", "use"), [("Tree = list[Tree]", "Tree"), ("Tree[T] = list[Tree[T]]", "Tree[int]")]
 )
@@ -63,7 +52,6 @@ def test_a_recursive_alias_is_refused(alias: str, use: str, tmp_path: Path) -> N
         TestWorld([plugin_with(code, tmp_path)])
 
 
-@needs(14)
 def test_a_check_can_name_a_type_that_is_never_imported(tmp_path: Path) -> None:
     code = """
 def verify(request: HttpRequest) -> bool:
@@ -75,7 +63,6 @@ def news(ctx, request): ...
     assert [world.http("POST", "/news", body=body).status for body in (b"real", b"fake")] == [204, 403]
 
 
-@needs(14)
 def test_a_room_can_name_a_type_that_is_defined_later(tmp_path: Path) -> None:
     code = """
 @plugin.room("table")
