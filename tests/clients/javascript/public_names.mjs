@@ -3,7 +3,8 @@
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
-const ts = createRequire(`${process.cwd()}/`)("typescript");
+// The compiler, TypeScript 7, no longer has this interface to its parser.
+const ts = createRequire(`${process.cwd()}/`)("@typescript/typescript6");
 const [library, ...declarations] = process.argv.slice(2);
 
 /** The properties, methods, options and string literals in a declaration, and a function's parameters. */
