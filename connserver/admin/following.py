@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.admin.client import Admin, is_starting_or_running
 from connserver.admin.polling import Waiting, attempts, follow
@@ -25,8 +25,6 @@ BLOCKED_TIMEOUT_S: Final = 60.0
 """How long a command waits for an operation that is blocked by one problem."""
 CONTINUES: Final = "The operation continues without this command; `cs-cluster status` shows its progress"
 
-ResultT = TypeVar("ResultT")
-
 
 @contextmanager
 def continuing(say: Callable[[str], None]) -> Iterator[None]:
@@ -39,7 +37,7 @@ def continuing(say: Callable[[str], None]) -> Iterator[None]:
         raise
 
 
-def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
+def call_across_restart[ResultT](admin: Admin, request: Request[ResultT]) -> ResultT:
     """Send a request that changes nothing. If this host's node is restarting, wait for it."""
     for _ in attempts(admin.clock, RESTART_TIMEOUT_S, POLL_INTERVAL_S):
         try:
@@ -52,7 +50,7 @@ def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
     raise last_error
 
 
-def with_stamp_after_restart(admin: Admin, run: Callable[[], ResultT]) -> ResultT:
+def with_stamp_after_restart[ResultT](admin: Admin, run: Callable[[], ResultT]) -> ResultT:
     """Call `Admin.with_stamp`. If this host's node is restarting, wait for it first."""
     call_across_restart(admin, GetStatus())
     return admin.with_stamp(run)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec import ValidationError, convert
 
 from connserver.admin.client import Admin
@@ -12,8 +10,6 @@ from connserver.cluster.admin_api.base import GameFields, GameValue
 from connserver.cluster.admin_api.objects import CallMethod, ListInternalMethods
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid, named_id
-
-ResultT = TypeVar("ResultT")
 
 
 @stamped
@@ -41,7 +37,7 @@ def call_named(admin: Admin, kind: str, name: str, method: str, fields: GameFiel
     return call_method(admin, named_id(kind, name), method, fields, name)
 
 
-def parse_reply(reply: object, reply_type: type[ResultT]) -> ResultT:
+def parse_reply[ResultT](reply: object, reply_type: type[ResultT]) -> ResultT:
     """Convert what a method of a part has returned to a record."""
     try:
         return convert(reply, reply_type)

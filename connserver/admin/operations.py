@@ -41,7 +41,6 @@ Group: TypeAlias = Annotated[int, Meta(ge=0)]
 Seconds: TypeAlias = Annotated[float, Meta(gt=0)]
 
 P = ParamSpec("P")
-PlanT = TypeVar("PlanT")
 ResultT = TypeVar("ResultT", covariant=True)
 
 
@@ -72,7 +71,9 @@ def ignore(value: object) -> None:
     """Do nothing. This is the default of optional callbacks."""
 
 
-def stamped(function: Callable[Concatenate[Admin, P], ResultT]) -> Callable[Concatenate[Admin, P], ResultT]:
+def stamped[**P, ResultT](
+    function: Callable[Concatenate[Admin, P], ResultT],
+) -> Callable[Concatenate[Admin, P], ResultT]:
     """Make a function run inside `Admin.with_stamp`."""
 
     @wraps(function)
@@ -82,7 +83,7 @@ def stamped(function: Callable[Concatenate[Admin, P], ResultT]) -> Callable[Conc
     return run
 
 
-def ask_once(
+def ask_once[PlanT](
     approve: Callable[[PlanT], None], key: Callable[[PlanT], object] = lambda plan: plan
 ) -> Callable[[PlanT], None]:
     """Wrap `approve` for `Admin.with_stamp`: it is called again only for a plan with a different `key`."""

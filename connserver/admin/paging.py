@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.cluster.admin_api.base import Page, Request
@@ -20,10 +20,8 @@ PAGE_TIMEOUT_S: Final = 0.25
 FIRST_PAGE: Final = "0."
 """The cursor of the first page of `read_page`. Unlike "", it cannot be mistaken for the end of a listing."""
 
-RowT = TypeVar("RowT")
 
-
-def read_page(
+def read_page[RowT](
     admin: Admin, request: Callable[[int, str, int], Request[Page[RowT]]], after: str, limit: int
 ) -> Page[tuple[int, RowT]]:
     """Return up to `limit` rows, each with its group. `after` is "", or the `next` of the previous page.

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 POLL_INTERVAL_S: Final = 0.02
 """Short, because a handoff takes only tens of milliseconds and its duration is reported."""
 REPORT_DELAY_S: Final = 3.0
-
-T = TypeVar("T")
 
 
 class Clock(Protocol):
@@ -32,14 +30,14 @@ def attempts(clock: Clock, timeout_s: float = inf, every_s: float = POLL_INTERVA
         yield max(0.0, deadline - clock.monotonic())
 
 
-def until(
+def until[T](
     clock: Clock, poll: Callable[[], T | None], timeout_s: float, every_s: float = POLL_INTERVAL_S
 ) -> T | None:
     """Call `poll` until it returns a truthy value, and return that value. Return None after `timeout_s`."""
     return next(filter(None, (poll() for _ in attempts(clock, timeout_s, every_s))), None)
 
 
-def retry(
+def retry[T](
     clock: Clock,
     call: Callable[[], T],
     errors: tuple[type[Exception], ...],

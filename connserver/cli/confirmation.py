@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 import click
 
@@ -13,8 +12,6 @@ from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.operations import Declined, ask_once
 from connserver.errors import ClusterError
-
-ResultT = TypeVar("ResultT")
 
 
 class _Aborted(Declined, click.Abort):
@@ -35,7 +32,7 @@ def confirm(question: str, *, yes: bool) -> None:
     ask_or_abort(question)
 
 
-def run_confirmed(
+def run_confirmed[ResultT](
     cluster: Admin, question: Callable[[], str], act: Callable[[], ResultT], *, yes: bool
 ) -> ResultT:
     """Ask and act inside `Admin.with_stamp`. Ask again if the question or the game data is another one."""

@@ -181,7 +181,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str =
     return rich_table
 
 
-def record_table(
+def record_table[RecordT](
     columns: Sequence[Column[RecordT]], records: Iterable[RecordT], *, title: str = ""
 ) -> RenderableType:
     """Return a `table` with one row for each record."""

@@ -258,7 +258,7 @@ class ExternalLoop(Bridge):
         return cast(T, self._wait(_awaited(request), f"{name}: no answer"))
 
 
-async def _awaited(request: Callable[[], Awaitable[T]]) -> T:
+async def _awaited[T](request: Callable[[], Awaitable[T]]) -> T:
     return await request()
 
 

@@ -14,7 +14,7 @@ import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, assert_never, cast
+from typing import Any, Final, Self, assert_never, cast
 
 from websockets.exceptions import WebSocketException
 
@@ -56,8 +56,6 @@ from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import MAX_NESTING_DEPTH, Message, Value, check_message
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import WATCH_PREFIX
-
-T = TypeVar("T")
 
 _log = logging.getLogger("connserver.client")
 
@@ -619,7 +617,7 @@ class Client(Shares[S]):
         _call_back("on_state", self._on_state, state)
 
 
-def _call_back(option: str, callback: Callable[[T], object] | None, value: T) -> None:
+def _call_back[T](option: str, callback: Callable[[T], object] | None, value: T) -> None:
     """Call the application at once, so that it sees places and states in order. Report its exception."""
     if callback is None:
         return

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import Field, field
 from enum import Enum
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 
 class Change(Enum):
@@ -29,12 +27,12 @@ PLUGINS: Final[Mapping[str, Change]] = {KEY: Change.PLUGINS}
 FOLLOWED: Final[Mapping[str, Change]] = {KEY: Change.FOLLOWED}
 
 
-def rolling(default: T) -> T:
+def rolling[T](default: T) -> T:
     """Declare a field that a rolling restart can change."""
     return field(default=default, metadata=ROLLING)
 
 
-def stopped(default: T) -> T:
+def stopped[T](default: T) -> T:
     """Declare a field that can change only while all nodes are stopped."""
     return field(default=default, metadata=STOPPED)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from connserver import system
 from connserver.config.checks import MAX_SECRET_FILE_BYTES, MIN_SECRET_BYTES, check_all, is_one_machine
@@ -43,8 +43,6 @@ JWKS_ALGORITHMS: Final = ("RS256", "ES256")
 """The default with `jwks`. These are what identity providers sign with."""
 FILE_BYTES: Final = 1 << 20
 """A larger file is refused: it was probably given by mistake."""
-
-Settings = TypeVar("Settings", LocalFile, SecretFiles)
 
 
 @dataclass(slots=True)
@@ -341,7 +339,7 @@ def _check_node(config: ClusterConfig, sources: list[Source], faults: Faults, do
         faults.place(source.name, source.text, [Problem(("node",), message)])
 
 
-def _first_of(candidates: list[Settings], empty: Settings) -> Settings:
+def _first_of[Settings: (LocalFile, SecretFiles)](candidates: list[Settings], empty: Settings) -> Settings:
     """Take the first value given for each key; `candidates` is in order of precedence."""
     values = {}
     for item in fields(empty):

@@ -5,7 +5,7 @@ such a level is therefore restarted once.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.feature_levels import FeatureLevel
@@ -20,10 +20,7 @@ class TimerOwner(Object):
     timer_level: int = 0
 
 
-T = TypeVar("T", bound=TimerOwner)
-
-
-def restart_lost_timers(
+def restart_lost_timers[T: TimerOwner](
     plugin: Plugin, name: str, kind: type[T], restart: Callable[[Context, T], None]
 ) -> None:
     """Run `restart` on each object that may have lost a timer. It must be harmless if none was lost."""

@@ -90,7 +90,7 @@ class CheckedCall(Protocol[T, R]):
     ) -> R: ...
 
 
-def checked_call(method: Callable[Concatenate[Any, T, ...], R]) -> CheckedCall[T, R]:
+def checked_call[T, R](method: Callable[Concatenate[Any, T, ...], R]) -> CheckedCall[T, R]:
     """Give a method the overloads of `CheckedCall`. It has no effect at run time."""
     return cast("CheckedCall[T, R]", method)
 

@@ -9,14 +9,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from connserver.limits import JOB_BACKOFF_S, JOB_WAIT_S
 from connserver.plugin.source_lines import SourceLine, caller, source_of
 from connserver.plugin.unfinished import ASYNC_REMEDY
 from connserver.protocol.objects import Object
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 Presence = Literal["on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http", "on_payment"]
 """The events that run a handler on a user object."""
@@ -150,7 +148,7 @@ class BackgroundDeclaration:
     process_timeout_s: float = 0.0
 
 
-def checked_callback(function: F, name: str) -> F:
+def checked_callback[F: Callable[..., Any]](function: F, name: str) -> F:
     """Return the function unchanged. Raises `PluginLoadError` unless it is a plain, synchronous function."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         source_of(function).refuse(f"{name} is `async def`, but a callback cannot wait; {ASYNC_REMEDY}")

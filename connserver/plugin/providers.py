@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar, Final, TypeVar, cast
+from typing import ClassVar, Final, cast
 
 from connserver.errors import ConnServerError, Refused
-
-P = TypeVar("P", bound="Provider")
 
 ISOLATED: Final = "external calls are off on this copy of the game; see external_calls in local.toml"
 
@@ -91,7 +89,7 @@ def cluster_name() -> str:
     return _settings.cluster
 
 
-def resolve(provider: P) -> P:
+def resolve[P: "Provider"](provider: P) -> P:
     """Return the provider or its fake. A part calls this at each use."""
     if provider.role == "store":  # mail is sent by durable jobs, which are held
         refuse_if_isolated()

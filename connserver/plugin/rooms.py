@@ -20,7 +20,6 @@ from connserver.protocol.references import Ref
 if TYPE_CHECKING:
     from connserver.plugin.context import Context
 
-T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 RESERVED_PREFIXES: Final = frozenset({"cs", "room", "session"})
@@ -91,7 +90,7 @@ class Shared:
     is_inherited: bool = False
 
 
-def shared(
+def shared[T](
     default: T,
     *,
     fast: bool = False,

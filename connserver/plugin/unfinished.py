@@ -6,15 +6,13 @@ import inspect
 from collections.abc import Callable
 from contextlib import suppress
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 ASYNC_REMEDY: Final = "write `def`; a method or a login handler can wait for slow work with ctx.background(…)"
 _MAX_DECORATORS: Final = 32
 
 
-def finished(value: T) -> T:
+def finished[T](value: T) -> T:
     """Return what a handler has returned, or raise TypeError if its body has yet to run.
 
     Use it wherever the value is ignored, or else a refusal that never ran would count as consent.

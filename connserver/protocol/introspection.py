@@ -13,9 +13,7 @@ import typing
 from collections.abc import Callable, Mapping
 from functools import cache, wraps
 from types import FunctionType
-from typing import Any, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 _built_ins: dict[int, object] = {}
 """By ID, because a plugin's class need not be hashable."""
@@ -37,7 +35,7 @@ def is_built_in(definition: object) -> bool:
     return owner is definition
 
 
-def cache_built_in(read: F) -> F:
+def cache_built_in[F: Callable[..., Any]](read: F) -> F:
     """Cache a function for calls whose first argument is built in. Callers must not modify the result."""
     cached = cache(read)
 

@@ -105,7 +105,7 @@ class Transient:
         self.default = default
 
 
-def transient(default: T) -> T:
+def transient[T](default: T) -> T:
     """Declare a field that bypasses the write-ahead log, for values that change often.
 
     A handler that changes only transient fields needs no commit. After a failover, these fields
@@ -135,7 +135,7 @@ class Sensitive:
         self.default = default
 
 
-def sensitive(default: T) -> T:
+def sensitive[T](default: T) -> T:
     """Declare a field whose value operators must not see, such as a password hash.
 
     Commands, the console and the change history mask the value, searches ignore it, and a user's export

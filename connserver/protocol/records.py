@@ -31,7 +31,7 @@ name never changes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any, TypeAlias, TypeVar, dataclass_transform, overload
+from typing import Annotated, Any, TypeAlias, dataclass_transform, overload
 
 from msgspec import DecodeError, Meta, Struct, convert, field
 from msgspec.msgpack import Decoder, Encoder  # noqa: TID251
@@ -55,7 +55,6 @@ __all__ = [
     "replace",
 ]
 
-R = TypeVar("R")
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 """A non-negative 64-bit integer, such as a position, a count or an id."""
@@ -77,7 +76,7 @@ MemoryError, and leaves nothing behind for the next call.
 """
 
 
-def fallback(value: R) -> R:
+def fallback[R](value: R) -> R:
     """Declare the value that a field has when an earlier release does not send it: `age: int = fallback(0)`.
 
     At run time this is an ordinary default. For mypy the field is required, so code that builds the record
@@ -105,7 +104,7 @@ def pack_record(
 
 
 @overload
-def record_reader(kind: type[R]) -> Callable[[bytes | memoryview], R]: ...
+def record_reader[R](kind: type[R]) -> Callable[[bytes | memoryview], R]: ...
 @overload
 def record_reader(kind: Any) -> Callable[[bytes | memoryview], Any]: ...
 def record_reader(kind: Any) -> Callable[[bytes | memoryview], Any]:

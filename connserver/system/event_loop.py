@@ -7,11 +7,10 @@ import socket
 import sys
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 __all__ = ["accept_unix", "busy_clock", "connect_unix", "new_event_loop", "new_standard_loop"]
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 
 _UV_METRICS_IDLE_TIME: Final = 1
 
@@ -82,7 +81,7 @@ async def accept_unix(
     return await loop.create_unix_server(create_protocol, sock=sock, backlog=backlog)
 
 
-async def connect_unix(
+async def connect_unix[ProtocolT: asyncio.Protocol](
     loop: asyncio.AbstractEventLoop, create_protocol: Callable[[], ProtocolT], path: str
 ) -> tuple[asyncio.Transport, ProtocolT]:
     """Connect to a Unix socket. Only for systems with HAS_UNIX_SOCKETS."""

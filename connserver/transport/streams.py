@@ -134,7 +134,9 @@ class _Authenticator(asyncio.Protocol, Generic[ProtocolT]):
                 self._transport.abort()
 
 
-async def connect(path: str, create_protocol: Callable[[], ProtocolT]) -> tuple[asyncio.Transport, ProtocolT]:
+async def connect[ProtocolT: asyncio.Protocol](
+    path: str, create_protocol: Callable[[], ProtocolT]
+) -> tuple[asyncio.Transport, ProtocolT]:
     """Connect to a StreamServer, or raise OSError."""
     loop = asyncio.get_running_loop()
     if system.HAS_UNIX_SOCKETS:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from inspect import getattr_static
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from connserver.protocol.objects import Sensitive, Transient
 from connserver.world.speed import SpeedField
-
-T = TypeVar("T")
 
 _TABLE: Final = "_visible_fields"
 
@@ -23,7 +21,7 @@ class Visible:
     fast: bool
 
 
-def nearby(default: T, *, fast: bool = False) -> T:
+def nearby[T](default: T, *, fast: bool = False) -> T:
     """Declare a field of an entity that nearby players and entities see: `name: str = nearby("")`.
 
     A change is committed like that of any stored field. With `fast`, for values such as hit points, it is
@@ -40,7 +38,7 @@ def nearby(default: T, *, fast: bool = False) -> T:
     return cast(T, Visible(default, is_public=True, fast=fast))
 
 
-def own(default: T, *, fast: bool = False) -> T:
+def own[T](default: T, *, fast: bool = False) -> T:
     """Declare a field of an avatar that only its player sees. For `fast`, see `nearby`.
 
     Example:

@@ -48,7 +48,7 @@ def _reader(record: type[StoredRecord]) -> Callable[[bytes], Any]:
     return record_reader(record)
 
 
-def _read(image: Image, record: type[R]) -> R | None:
+def _read[R: StoredRecord](image: Image, record: type[R]) -> R | None:
     """Decode an image, or return None if it is damaged."""
     try:
         assert image.data is not None
@@ -61,7 +61,7 @@ def _read(image: Image, record: type[R]) -> R | None:
     return decoded
 
 
-def records_in(images: Iterable[Image], record: type[R]) -> Iterator[R]:
+def records_in[R: StoredRecord](images: Iterable[Image], record: type[R]) -> Iterator[R]:
     """Yield the undamaged records of one type among images of any kinds."""
     return filter(None, (_read(image, record) for image in images if image.kind == record.KIND))
 

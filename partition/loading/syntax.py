@@ -6,9 +6,7 @@ import ast
 import inspect
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, TypeVar
-
-Node = TypeVar("Node", bound=ast.AST)
+from typing import Any
 
 
 def function_syntax(function: Callable[..., Any]) -> ast.FunctionDef | None:
@@ -38,7 +36,7 @@ def _find_function(source: str, name: str, line: int, argument_count: int) -> as
     return None
 
 
-def own_nodes(parent: ast.AST, wanted: type[Node]) -> Iterator[Node]:
+def own_nodes[Node: ast.AST](parent: ast.AST, wanted: type[Node]) -> Iterator[Node]:
     """Yield the nodes of a class in a function, except those of nested functions."""
     for node in ast.iter_child_nodes(parent):
         if isinstance(node, wanted):

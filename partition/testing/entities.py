@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
@@ -26,8 +26,6 @@ from partition.kernel.handlers.invocation import Invocation
 from partition.messages.callers import SYSTEM_CALLER
 from partition.objects.tracking.storing import check_fields
 from partition.testing.cluster import Cluster
-
-T = TypeVar("T")
 
 
 def stored_id(cluster: Cluster, oid: int) -> int:
@@ -90,7 +88,7 @@ def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, ins
         _run(cluster, body, Invocation(policies.SETUP, method, body, caller))
 
 
-def use_tile(
+def use_tile[T](
     cluster: Cluster, world_name: str, map_name: str, instance: str, use: Callable[[TileMap], T]
 ) -> T:
     """Run a function that reads or sets one tile, as a handler in the group that stores the tile."""

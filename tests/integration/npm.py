@@ -36,4 +36,4 @@ def installed_project() -> Path:
 
 def tsc() -> str:
     """The path of the TypeScript compiler."""
-    return str(installed_project() / "node_modules/.bin/tsc")
+    return str(installed_project() / "node_modules/typescript/bin/tsc")

@@ -14,7 +14,6 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgpack
 import psycopg
@@ -35,7 +34,6 @@ from partition.objects.tables.bulk_load import LARGE_BYTES, BulkLoad
 
 pytestmark = pytest.mark.integration
 access = partial(ArchiveAccess, cluster_id="c" * 16, has_log=True)
-Kind = TypeVar("Kind", bound=Outcome)
 WAIT_S = 60.0
 
 
@@ -84,7 +82,7 @@ def bench(postgres: str) -> Iterator[Bench]:
         archiver.stop(0)
 
 
-def until(
+def until[Kind: Outcome](
     said: queue.SimpleQueue[Outcome], kind: type[Kind], wanted: Callable[[Kind], bool] | None = None
 ) -> Kind:
     """Read outcomes until there is one of this kind that fulfils `wanted`."""

@@ -15,13 +15,10 @@ from functools import cache, partial, wraps
 from operator import is_
 from random import Random
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, NoneType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 OWN_PACKAGES = ("connserver", "gossip", "tests")
@@ -29,7 +26,7 @@ OWN_PACKAGES = ("connserver", "gossip", "tests")
 _is_patched = ContextVar("is_patched", default=False)
 
 
-def built_once(build: Callable[P, T]) -> Callable[P, T]:
+def built_once[**P, T](build: Callable[P, T]) -> Callable[P, T]:
     """Decorate a deterministic function: it runs once per set of arguments, and each caller gets a clone."""
     original: Callable[..., T] = cache(build)
 
@@ -50,7 +47,7 @@ def without_clones() -> Iterator[None]:
         _is_patched.reset(token)
 
 
-def clone(original: T) -> T:
+def clone[T](original: T) -> T:
     """Return a deep copy that includes closures. An unknown type from a library raises TypeError."""
     copies: dict[int, Any] = {}
 

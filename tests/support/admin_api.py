@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 from unittest.mock import Mock
 
 import pytest
@@ -18,10 +17,8 @@ from connserver.errors import NotFound
 from connserver.plugin.package import pack
 from tests.support.cluster import wait_for
 
-ResultT = TypeVar("ResultT")
 
-
-def call_exactly(admin: Admin, request: Request[ResultT]) -> ResultT:
+def call_exactly[ResultT](admin: Admin, request: Request[ResultT]) -> ResultT:
     """Send a request, and assert that its result record prints the same JSON as the map on the wire."""
     wire = admin.send(request.command.name, request.arguments(), request.command.timeout_s)
     result = request.parse_result(wire)

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgpack
 import psutil
@@ -58,8 +58,6 @@ SELECT data FROM (
 ) AS newest WHERE kind = %s AND data IS NOT NULL
 """
 
-T = TypeVar("T")
-
 
 def is_ready(row: dict[str, Any]) -> bool:
     """Whether a process in `status` is ready and still running. `status` reports an exit with some delay."""
@@ -68,7 +66,7 @@ def is_ready(row: dict[str, Any]) -> bool:
     return False
 
 
-def wait_for(what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -> T:
+def wait_for[T](what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -> T:
     """Poll `look` until it returns a true value, and return that. On timeout, fail with `what`.
 
     `timeout_s` is far above the usual time, because a machine can temporarily be SLOWEST times slower.

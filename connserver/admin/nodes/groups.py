@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.following import follow_operations
@@ -29,8 +29,6 @@ from connserver.protocol.ids import Groups
 BUSY_TIMEOUT_S: Final = 30.0
 """How long requests to a busy worker are retried."""
 RETRY_INTERVAL_S: Final = 0.5
-
-ResultT = TypeVar("ResultT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +129,7 @@ def groups_after_split(groups: Groups, group: int) -> Groups:
     return Groups((*groups.firsts, (first + last + 1) // 2))
 
 
-def call_when_free(admin: Admin, request: Request[ResultT]) -> ResultT:
+def call_when_free[ResultT](admin: Admin, request: Request[ResultT]) -> ResultT:
     """Send an idempotent request, and repeat it while the cluster is busy or a worker fails."""
     errors = Retryable, OutcomeUnknown
     return retry(admin.clock, lambda: admin.call(request), errors, BUSY_TIMEOUT_S, RETRY_INTERVAL_S)

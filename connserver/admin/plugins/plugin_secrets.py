@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
 from connserver.admin.cluster_secret import generate_secret
@@ -22,8 +22,6 @@ from connserver.config import ClusterConfig, Locations, is_one_machine
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 
 MAX_WRITES: Final = 5
-
-ResultT = TypeVar("ResultT")
 
 
 class SecretChanged(AdminRecord):
@@ -102,7 +100,7 @@ def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path
     return file
 
 
-def _change_all_groups(
+def _change_all_groups[ResultT](
     admin: Admin, name: str, request_for: Callable[[int], Request[ResultT]], show: Callable[[str], None]
 ) -> list[ResultT]:
     """Change a secret until all groups agree, because two commands can reach them in different orders."""
@@ -120,7 +118,7 @@ def _update_time(listing: Secrets, name: str) -> float | None:
     return next((secret.updated for secret in listing.secrets if secret.name == name), None)
 
 
-def _call_all_groups(
+def _call_all_groups[ResultT](
     admin: Admin, request_for: Callable[[int], Request[ResultT]], show: Callable[[str], None]
 ) -> list[ResultT]:
     """Send a request to every group, including any that a split adds in the meantime."""
@@ -143,5 +141,5 @@ def _call_all_groups(
     return list(results.values())
 
 
-def _call_through_failover(admin: Admin, request: Request[ResultT]) -> ResultT:
+def _call_through_failover[ResultT](admin: Admin, request: Request[ResultT]) -> ResultT:
     return retry(admin.clock, lambda: admin.call(request), (Retryable, OutcomeUnknown), FAILOVER_TIMEOUT_S)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.polling import retry, until
@@ -16,14 +16,12 @@ MAX_CRASHES: Final = 1
 FAILOVER_TIMEOUT_S: Final = 10.0
 RETRY_INTERVAL_S: Final = 0.05
 
-T = TypeVar("T")
-
 
 class _ScanInterrupted(Exception):
     """A failover has begun during a scan, whose duration must not count towards FAILOVER_TIMEOUT_S."""
 
 
-def with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
+def with_retries[T](admin: Admin, group: int, request: Callable[[], T]) -> T:
     """Send an idempotent request, and retry it during a failover and after MAX_CRASHES worker crashes."""
 
     def send() -> T:
@@ -42,7 +40,7 @@ def with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
                 raise
 
 
-def call_with_progress(admin: Admin, group: int, request: Request[T], show: Callable[[str], None]) -> T:
+def call_with_progress[T](admin: Admin, group: int, request: Request[T], show: Callable[[str], None]) -> T:
     """Repeat a request while the worker answers with its progress. Call this inside `with_retries`."""
     is_scanning = False
     while True:

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from ctypes import byref
 from ctypes.wintypes import DWORD, HANDLE, LPCWSTR, LPVOID
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 assert sys.platform == "win32"
 
@@ -45,7 +45,6 @@ _REPLACE_WITH_POSIX_SEMANTICS: Final = 0x1 | 0x2
 _ACCESS_DENIED, _SHARING_VIOLATION, _LOCK_VIOLATION, _HANDLE_EOF, _DIR_NOT_EMPTY = 5, 32, 33, 38, 145
 _IN_USE: Final = (_ACCESS_DENIED, _SHARING_VIOLATION)
 
-_Result = TypeVar("_Result")
 
 _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
 _kernel32.CreateFileW.argtypes = [LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE]
@@ -204,7 +203,7 @@ def _replace_open_file(source: Path, target: Path) -> bool:
         _kernel32.CloseHandle(handle)
 
 
-def _retry(attempt: Callable[[], _Result], codes: tuple[int, ...]) -> _Result:
+def _retry[Result](attempt: Callable[[], Result], codes: tuple[int, ...]) -> Result:
     for delay in RETRY_DELAYS_S:
         try:
             return attempt()

@@ -265,7 +265,8 @@ def find_nearest(tiles: Integers, levels: Integers, in_tiles: Integers, near: In
     above = np.searchsorted(keys, wanted).clip(max=len(keys) - 1)
     below = (above - 1).clip(min=0)
     nearest = np.where(abs(keys[below] - wanted) <= abs(keys[above] - wanted), below, above)
-    return np.where(tiles[nearest] == in_tiles, nearest, NONE)
+    nearest[tiles[nearest] != in_tiles] = NONE
+    return nearest
 
 
 def find_links(

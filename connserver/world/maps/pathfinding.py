@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from math import ceil, floor, hypot, inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 from tcod.path import AStar
@@ -26,8 +26,6 @@ REUSED_TILES: Final = 32
 
 Window: TypeAlias = tuple[int, int, int, int]
 """Left, top, right and bottom, in tiles and inclusive. It can reach beyond the map."""
-
-P = TypeVar("P", bound=tuple[Any, ...])
 
 
 class _Search:
@@ -113,7 +111,7 @@ def search_windows(start: Tile, goal: Tile, radius: int) -> tuple[Window, Window
     return (max(near[0], far[0]), max(near[1], far[1]), min(near[2], far[2]), min(near[3], far[3])), far
 
 
-def pull_tight(points: list[P], obstacle: Callable[..., object]) -> list[P]:
+def pull_tight[P: tuple[Any, ...]](points: list[P], obstacle: Callable[..., object]) -> list[P]:
     """Drop the points that a straight line can skip. Each point must be reachable from the previous.
 
     `obstacle` takes the items of two points and a margin, like `Grid.obstacle`.

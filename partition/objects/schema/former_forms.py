@@ -15,15 +15,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping
 from enum import Enum, Flag
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
 from connserver.plugin.type_migrations import Convert, TypeMigration
 from connserver.protocol.annotations import NO_DEFAULT, Choice, Primitive, Record, Type
 from connserver.protocol.plain_values import plain_member
-
-T = TypeVar("T")
 
 
 class Step(Struct, frozen=True):
@@ -163,7 +161,7 @@ def _route_from(name: str, steps: list[Step], declared: Container[str]) -> list[
     return route
 
 
-def _of_record(by_target: Mapping[str, list[T]], record: Record) -> list[T]:
+def _of_record[T](by_target: Mapping[str, list[T]], record: Record) -> list[T]:
     """A dataclass inherits the migrations of its base classes."""
     if record.cls is None:
         return list(by_target.get(record.name, ()))

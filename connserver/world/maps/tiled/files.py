@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from xml.parsers.expat import ExpatError
 
 import msgspec
@@ -16,10 +16,8 @@ from connserver.world.maps.tiled.tmx import parse_xml, translate
 
 RESAVE: Final = "open it in a current version of Tiled and save it again"
 
-Record = TypeVar("Record", Map, Tileset, Template)
 
-
-def read_file(path: Path, kind: type[Record]) -> Record:
+def read_file[Record: (Map, Tileset, Template)](path: Path, kind: type[Record]) -> Record:
     """Read a map, tileset or template. The format is recognized by content. Errors don't name the file."""
     name = kind.__name__.lower()
     try:

@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from connserver.world.maps.contents import MapError, TilesetDescription
 from connserver.world.maps.problems import Problems
-from connserver.world.maps.tiled.files import Record, read_file
+from connserver.world.maps.tiled.files import read_file
 from connserver.world.maps.tiled.schema import Object, Template, Tile, Tileset
 
 ID_MASK: Final = 0x0FFF_FFFF
@@ -86,7 +86,7 @@ def _join(directory: str, path: str) -> str:
     return posixpath.normpath(posixpath.join(directory, path.replace("\\", "/")))
 
 
-def _read_referenced(folder: Path, source: str, kind: type[Record]) -> Record:
+def _read_referenced[Record: (Tileset, Template)](folder: Path, source: str, kind: type[Record]) -> Record:
     try:
         return read_file(folder / source, kind)
     except MapError as error:
