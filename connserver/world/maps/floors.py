@@ -265,8 +265,8 @@ def find_nearest(tiles: Integers, levels: Integers, in_tiles: Integers, near: In
     above = np.searchsorted(keys, wanted).clip(max=len(keys) - 1)
     below = (above - 1).clip(min=0)
     nearest = np.where(abs(keys[below] - wanted) <= abs(keys[above] - wanted), below, above)
-    nearest[tiles[nearest] != in_tiles] = NONE
-    return nearest
+    indexes: Integers = np.where(tiles[nearest] == in_tiles, nearest, NONE)
+    return indexes
 
 
 def find_links(
