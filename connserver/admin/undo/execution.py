@@ -193,7 +193,10 @@ def _wait_for_result(admin: Admin, undo: UUID) -> None:
             "`cs-cluster status`"
         )
     if result.state == "refused":
-        raise ClusterError(f"nothing was undone, because {result.problem}; run the command again")
+        raise ClusterError(
+            f"nothing was undone, because {result.problem}; run the command again, and if that repeats, "
+            "leave out the actions on that object with --except"
+        )
     if result.problem:
         raise ClusterError(f"the undo {undo} is done, but {result.problem}")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import ClassVar
+from typing import ClassVar, Final
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -15,16 +15,20 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.model import pack
 from partition.features.core import Core
 from partition.features.sessions.people import People
-from partition.kernel.calls import Continuation
+from partition.kernel.calls import INTERRUPTED, Continuation, Parked
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.footprints import has_taken_effect
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import stored_call
-from partition.kernel.waiting.work import Work
+from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
+
+RESULT_LOST: Final = (
+    "its job has ended, but a restart has lost the result; `parked retry` passes it the error `interrupted`"
+)
 
 
 class _Origin:
@@ -132,6 +136,15 @@ class BackgroundWork:
         """Answer with an error, once the outcome that is being applied is complete."""
         self._core.executor.soon(replace(finished, error=error))
 
+    def park(self, finished: _Finished) -> None:
+        """Leave a `then` to an operator if a crash loses its result. It would refund a job that has run."""
+        objects = self._core.objects
+        held = objects.get(finished.work.held, Continuation)
+        if held is not None and held.then and held.parked is None:
+            objects.put(
+                finished.work.held, replace(held, parked=Parked(None, RESULT_LOST, error=INTERRUPTED))
+            )
+
 
 def _policy_of(work: Background) -> policies.Policy:
     if work.runs_again:
@@ -159,6 +172,10 @@ class _Finished(Work):
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         self.background.run_then(self)
+
+    def store(self, failure: Failure) -> None:
+        if failure.is_parked:
+            self.background.park(self)
 
     def abandon(self, error: Refusal) -> None:
         self.background.fail_soon(self, error)

@@ -15,9 +15,11 @@ from partition.messages.operations import Refusal
 WAITING: Final = Refusal(
     "unavailable",
     "an earlier webhook for this route and object is parked; this one runs once that has succeeded or is "
-    "removed",
+    "removed. If the earlier one needs this one, remove it, and refuse such events with `retry_after_ms`",
     "behind_parked",
 )
+TOO_EARLY: Final = "too_early"
+"""The code of a request that its handler has asked to be sent again later, which holds up no other."""
 
 
 def queue_of(ledger: Ledger, request: Entry) -> list[tuple[int, Entry]]:
@@ -54,6 +56,8 @@ def _holds_up(entry: Entry) -> bool:
     if not entry.name:  # it has no object, or its player was erased
         return False
     if entry.needs_decision:  # it may be a duplicate, and its provider was told that it has succeeded
+        return False
+    if entry.error is not None and entry.error.code == TOO_EARLY:  # it may need an event that has yet to come
         return False
     is_first_attempt = entry.shown_state == "running" and entry.error is None and not entry.is_repeated
     return not is_first_attempt

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from connserver import Context, Object, Plugin, Reply, Result, sensitive
+from connserver.admin.calls import retry_call
 from partition.testing import TestWorld
+from tests.support.operator import operator
 
 plugin = Plugin("game", "1.0")
 QUESTION = "will it rain"
@@ -74,6 +76,28 @@ def test_a_then_whose_arguments_cannot_be_stored_is_listed(world, name):
         listed = [(each.method, each.user) for each in world.discarded]
         seen.add((*world.fields(ann)["answers"], *listed))
     assert seen == {(f"{TOKEN}: yes",), (("game.answered", "ann"),)}
+
+
+def test_a_parked_then_does_not_refund_a_job_that_has_run(world):
+    ann = world.login("ann")
+    with world.faults(errors=1.0, only=["game.answered"]):
+        ann.call("oracle.ask", item="sword")
+        world.restart(1)
+    world.use([plugin])
+    world.advance(5)
+    (row,) = world.parked
+    assert world.fields(ann)["gold"] == 50 and "lost the result" in row.reason
+    retry_call(operator(world), row.call)
+    assert (world.fields(ann)["gold"], world.parked) == (100, [])
+
+
+def test_a_parked_then_gets_its_result_once_it_is_fixed(world):
+    ann = world.login("ann")
+    with world.faults(errors=1.0, only=["game.answered"]):
+        ann.call("oracle.ask", item="sword")
+    world.restart(1)
+    assert world.fields(ann)["answers"] == ["sword: yes"]
+    world.check()
 
 
 def test_only_the_arguments_of_the_then_are_stored(world, monkeypatch):

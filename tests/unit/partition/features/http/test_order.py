@@ -45,6 +45,8 @@ class Shop:
 
         @plugin.internal
         def note(ctx: Context, me: Player, result: Result, event: str) -> None:
+            if event == "renewed" and "paid" not in me.events:
+                raise Refused("unknown_order", retry_after_ms=1000)
             if event in self.broken:
                 raise ZeroDivisionError if self.has_steps else Refused("not_yet")
             if event not in self.ignored:
@@ -268,3 +270,10 @@ def test_a_full_queue_leaves_further_requests_to_their_provider(monkeypatch: pyt
     assert shop.send("renewed") == 503 and len(shop.world.parked) == 3
     shop.send("paid")
     assert shop.events() == EVENTS and shop.send("renewed") == 204
+
+
+def test_an_event_that_has_come_too_early_lets_the_one_that_it_needs_pass() -> None:
+    shop = Shop()
+    assert shop.send("renewed") >= 400 and len(shop.world.parked) == 1
+    assert [shop.send("paid"), shop.send("renewed")] == [204, 204]
+    shop.assert_delivered(["paid", "renewed"])
