@@ -11,6 +11,8 @@ from hashlib import blake2b
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
+from connserver.plugin.imports.names import ROOT
+
 DYNAMIC_NAMES: Final = {"__file__", "__import__", "eval", "exec", "globals", "import_module", "open"}
 """With these, a function can reach code or data that its instructions do not name."""
 FILE_MODULES: Final = ("pathlib", "importlib", "pkgutil")
@@ -32,6 +34,8 @@ def digest_of(value: object) -> int:
 def _is_of_game(module: object) -> bool:
     """Whether a module may differ between two versions, unlike those of Python and installed libraries."""
     package = str(module).partition(".")[0]
+    if package == ROOT:  # its own module is installed like a library
+        return True
     if package in sys.stdlib_module_names or package in ("connserver", "partition"):
         return False
     return "site-packages" not in str(getattr(sys.modules.get(package), "__file__", ""))

@@ -1,7 +1,10 @@
 """A migration counts as unchanged only if all that it uses is."""
 
+import sys
+
 import pytest
 
+from connserver.plugin.imports.names import ROOT
 from partition.loading.loader import load_plugin
 from partition.objects.schema.identity import Identity, identity_of
 from tests.support.plugin_folders import plugin_folder
@@ -80,3 +83,10 @@ def test_what_cannot_be_inspected_has_no_digest(tmp_path, setup, expression):
 def test_the_identity_that_0_9_0_has_stored_does_not_look_edited(tmp_path):
     now = identity(tmp_path, "T = {'a': 1}", "f['a'] in {1, 2}, T", "2")
     assert now.is_same_as(Identity(now.title, now.fingerprint))
+
+
+def test_an_edit_shows_when_the_server_is_installed_from_a_wheel(tmp_path, monkeypatch):
+    before = identity(tmp_path / "before", "", "f['rank'] in {X, 9}", "1")
+    monkeypatch.setattr(sys.modules[ROOT], "__file__", f"/venv/site-packages/{ROOT}.py", raising=False)
+    digests = [identity(tmp_path / x, "", "f['rank'] in {X, 9}", x).digest for x in "12"]
+    assert before.digest == digests[0] != digests[1]
