@@ -17,10 +17,11 @@ differ in the end.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby, takewhile
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from uuid import UUID
 
@@ -184,12 +185,13 @@ def plan_undo(
     declarations: Declarations,
     options: Options,
     payments: Payments,
-    unfinished: Collection[UUID] = (),
+    unfinished: Mapping[UUID, str] = MappingProxyType({}),
     ignored: Collection[UUID] = (),
     restores: Collection[UUID] = (),
 ) -> Plan:
     """Plan to reverse `changes`, which must be grouped by action.
 
+    `unfinished` says why some actions have to stay.
     `ignored` are the undos and the undone actions, and `restores` the restores of areas that are in effect.
     """
     undoable = (_with_defaults(row, declarations) for row in changes if _can_be_undone(row))
@@ -331,7 +333,7 @@ class _Planner:
         declarations: Declarations,
         options: Options,
         payments: Payments,
-        unfinished: Collection[UUID],
+        unfinished: Mapping[UUID, str],
         ignored: Collection[UUID],
         restores: Collection[UUID],
     ) -> None:
@@ -417,7 +419,7 @@ class _Planner:
         if any(map(self._options.protects_staff, lasting)):
             return KeptAction(rows, "staff", "was done by staff")
         if action in self._unfinished:
-            return KeptAction(rows, "conflict", UNFINISHED)
+            return KeptAction(rows, "conflict", self._unfinished[action])
         return None
 
     def _kept_payment(self, rows: list[Change]) -> KeptAction | None:

@@ -15,8 +15,9 @@ from connserver.admin.history.tiles import REPORTED
 from connserver.admin.players.users import find_user, login_name_of
 from connserver.admin.times import action_start, format_time
 from connserver.admin.undo.execution import list_undos
+from connserver.admin.undo.memberships import STILL_A_MEMBER, current_joins
 from connserver.admin.undo.payments import find_payments
-from connserver.admin.undo.plan import Options, Plan, plan_undo
+from connserver.admin.undo.plan import UNFINISHED, Options, Plan, plan_undo
 from connserver.admin.undo.ties import Ties
 from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, UndoState
 from connserver.errors import ClusterError
@@ -83,6 +84,7 @@ class Selection:
 
     def __init__(self, admin: Admin, history: HistoryReader, options: Options) -> None:
         _check_request(history, options)
+        self._admin = admin
         self._history = history
         self.options = options
         undos = list_undos(admin)
@@ -103,7 +105,8 @@ class Selection:
         )
         selected = chosen | (found.roots.keys() - ignored)
         changes = history.lineage.attributed(history.changes_by(selected, others))
-        unfinished = unfinished_actions(history)
+        unfinished = dict.fromkeys(unfinished_actions(history), UNFINISHED)
+        unfinished |= dict.fromkeys(current_joins(self._admin, changes), STILL_A_MEMBER)
         payments = find_payments(history, changes, self.undone)
         ties = Ties(history, changes, chosen, found, self.options)
         plan = ties.plan(
