@@ -97,21 +97,22 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
     return listed
 
 
+def find_parked(admin: Admin, oid: int) -> ParkedCall | None:
+    """Return the row of parked work."""
+    rows = admin.rows(ListParkedCalls(group=admin.groups.of(oid)))
+    return next((row for row in rows if row.call == format_oid(oid)), None)
+
+
 @operation("call.retry", OPERATOR, Effect.CHANGES)
 @stamped
 def retry_call(admin: Admin, call: Name, allow_harm: bool = False) -> RetriedCall:
     """Run parked work again, or queue a job. ClusterError if it is still parked."""
     number = parse_oid(call)
     oid = format_oid(number)
-
-    def find() -> ParkedCall | None:
-        group = admin.groups.of(number)
-        return next((row for row in admin.rows(ListParkedCalls(group=group)) if row.call == oid), None)
-
-    before = find()
+    before = find_parked(admin, number)
     _retry(admin, oid, allow_harm=allow_harm)
     admin.release_stamp()
-    if (parked := admin.with_stamp(find)) is None:
+    if (parked := admin.with_stamp(lambda: find_parked(admin, number))) is None:
         is_queued = before is not None and (before.borrows or before.kind in QUEUED_KINDS or bool(before.job))
         return RetriedCall(oid, done=not is_queued)
     if not parked.incident:

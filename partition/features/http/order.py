@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from partition.features.ledger.entries import OPEN, RELEASED, Entry
+from partition.features.ledger.entries import BEHIND_PARKED, OPEN, RELEASED, Entry
 from partition.features.ledger.ledger import Ledger
 from partition.messages.operations import Refusal
 
@@ -16,7 +16,7 @@ WAITING: Final = Refusal(
     "unavailable",
     "an earlier webhook for this route and object is parked; this one runs once that has succeeded or is "
     "removed. If the earlier one needs this one, remove it, and refuse such events with `retry_after_ms`",
-    "behind_parked",
+    BEHIND_PARKED,
 )
 TOO_EARLY: Final = "too_early"
 """The code of a request that its handler has asked to be sent again later, which holds up no other."""
@@ -46,7 +46,7 @@ def release_next(ledger: Ledger, oid: int) -> None:
     if ended is None or ended.is_open or not ended.is_webhook:
         return
     for next_oid, entry in queue_of(ledger, ended):
-        if entry.state == "failed" and entry.error == WAITING:
+        if entry.state == "failed" and entry.is_waiting:
             if not must_wait(ledger, entry):
                 ledger.fail(next_oid, entry, RELEASED)
             return

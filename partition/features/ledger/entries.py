@@ -48,6 +48,8 @@ OTHER_CONTENT: Final = Refusal(
     "such as a refund, and otherwise remove it",
     "other_content",
 )
+BEHIND_PARKED: Final = "behind_parked"
+"""The code of a webhook that waits; see `partition.features.http.order`."""
 RELEASED: Final = Refusal("unavailable", "it has waited for an earlier webhook, and runs next", "released")
 """The error of a failed entry that is retried without an operator."""
 STEP_PARKED: Final = "a later step is parked under an ID of its own; see `cs-cluster parked list`"
@@ -216,6 +218,11 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     def needs_decision(self) -> bool:
         """Whether it is listed because another request with its key has taken effect."""
         return self.error is not None and self.error.code == OTHER_CONTENT.code
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it is listed only because an earlier webhook is."""
+        return self.error is not None and self.error.code == BEHIND_PARKED
 
     @property
     def keeps_player_out(self) -> bool:

@@ -210,6 +210,7 @@ class Ledger:
             reason += ". The player cannot log in until this is applied or removed"
         return replace(
             row,
+            waiting=self._count_waiting(entry),
             needs_decision=entry.needs_decision,
             arrived_at=entry.at,
             kind=entry.type,
@@ -221,6 +222,12 @@ class Ledger:
             incident=(entry.error and entry.error.incident) or "",
             arguments=f"key={shown.reference!r}, {arguments}".removesuffix(", "),
         )
+
+    def _count_waiting(self, entry: Entry) -> int:
+        if entry.is_waiting or entry.needs_decision or not entry.is_webhook:
+            return 0
+        later = (each for each in self.open_entries_of(entry.target) if each.at > entry.at)
+        return sum(each.is_waiting and each.source == entry.source for each in later)
 
     # --- timed work ---
 

@@ -85,6 +85,7 @@ class Shop:
         assert self.send("paid") >= 400
         assert [self.send(event) for event in EVENTS[1:]] == [503, 503]
         assert self.events() == [] and len(self.world.parked) == 3
+        assert sorted(row.waiting for row in self.world.parked) in ([0, 0, 2], [0, 0, 0] * self.has_steps)
         self.broken.clear()
 
     def row(self, event: str) -> str:
