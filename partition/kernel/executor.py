@@ -44,7 +44,7 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers.arguments import REFUSAL_OK, RESULT
 from partition.kernel.handlers.blocked import DataMissing, MustBorrow, TimersDue
-from partition.kernel.handlers.dispatch import BaseDispatcher
+from partition.kernel.handlers.dispatch import BaseDispatcher, UpdateInProgress
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.payments import PaymentDiffers, owed_step
@@ -63,6 +63,7 @@ from partition.kernel.waiting.verdicts import RETRY_S, Cause, Verdict, cause_of,
 from partition.kernel.waiting.work import Failure, StoredOperation, Waiter, Waiters, Work
 from partition.messages.callers import SYSTEM_CALLER
 from partition.messages.operations import (
+    NO_OBJECT,
     BacklogFull,
     Borrow,
     CallObject,
@@ -162,12 +163,15 @@ class Executor:
                 return None
         if self._breaker.recent:
             self._apply_breaker(invocation, again)
-        if self._backlog.full or self._backlog.remote:
+        has_backlog = self._backlog.full or self._backlog.remote
+        if has_backlog:
             self._apply_backpressure(invocation)
         if self.entering.listeners:
             self.entering.emit(partition_of(invocation.me) if invocation.me else invocation.partition)
         outcome = self.dispatcher.attempt(invocation, self._turn.now)
         if (error := outcome.error) is None:
+            if has_backlog:
+                self._pass_on_backpressure(invocation, outcome, again)
             return outcome
         if isinstance(error, MustBorrow):
             return self._restart(invocation, error, again) or outcome
@@ -215,6 +219,23 @@ class Executor:
         must_go_on = policy.retries or policy.is_begun or policy.admits
         if user and not must_go_on:
             invocation.barred = self._backlog.barred(user, invocation.me or 0, self._turn.world_time)
+
+    def _pass_on_backpressure(self, invocation: Invocation, outcome: Outcome, again: Again) -> None:
+        """Bar a call that had to go on and has added to a backlog, so that its request is refused instead."""
+        user = invocation.caller.user
+        call = call_of(again)
+        if not user or call is None:
+            return
+        barred = self._backlog.barred(user, 0, self._turn.world_time)
+        if any(getattr(effect, "method", "") in barred for effect in outcome.effects):
+            self._report_backlog(user, call.method, call.sender)
+
+    def _report_backlog(self, user: int, method: str, sender: int) -> None:
+        """Tell the groups that add this work: the user's own, and that of a sender such as a guild."""
+        is_known_here = method in self._backlog.barred(user, 0, self._turn.world_time)
+        for oid in sorted({user, sender or user}):
+            if not (is_known_here and self._router.is_local(oid)):
+                self._router.send_volatile(oid, BacklogFull(user, method))
 
     def _apply_breaker(self, invocation: Invocation, again: Again) -> None:
         """Fail a first attempt without running it, if its method has just failed many times.
@@ -549,15 +570,16 @@ class Executor:
         self._backlog.is_memory_short = memory is not None and not memory.has_room(self.dispatcher.store.size)
         owner = owner_of(work, failure)
         is_flood = is_new and user and method in self._backlog.full.get(owner, ())
-        # The requests that cause this work run in the user's own group, so that group has to refuse them.
-        if is_flood and not self._router.is_local(user):
-            self._router.send_volatile(user, BacklogFull(user, method))
+        if is_flood:
+            self._report_backlog(user, method, max(failure.sender, 0))
         # A timer has an owner, and is stored whether or not it has failed.
         needs_room = is_new and not work.owner
         if needs_room and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
             return False
         work.store(failure)
         delay_s = work.parked_for_s(self._turn.now) if failure.is_parked else RETRY_S.delay(failure.count)
+        if failure.is_parked and failure.error.code == UpdateInProgress.CODE:
+            delay_s = UpdateInProgress.RETRY_S  # an abandoned update brings no new code to release it
         self.retries.add(work, failure, delay_s)
         if failure.is_parked and failure.payment is not None:
             self.payment_parked.emit(failure.payment)
@@ -602,6 +624,8 @@ class Executor:
             call = replace(call, caller=SYSTEM_CALLER)  # the user's erasure may have passed the list already
         # Without the error's text, which the game may have made of a player's data.
         reason = scrub(reason_of_loss(error))
+        if call.sender > NO_OBJECT and not call.caller.name and not is_user_gone:
+            reason += f"; its sender is {format_oid(call.sender)}"
         self.list_lost(call, reason, ClientError(error.error, reason), kind=kind)
 
     def _list_if_unheard(self, invocation: Invocation, outcome: Outcome, again: Again) -> None:
@@ -625,6 +649,7 @@ class Executor:
             caller=invocation.caller,
             continuation=0,
             sensitive=again.sensitive if isinstance(again, Work) else (),
+            sender=call.sender if (call := call_of(again)) else 0,
         )
         self.list_refusal(lost, outcome, again.KIND if isinstance(again, Work) else "call")
 

@@ -152,7 +152,7 @@ def promote(
     dispatcher.level = role.level
 
     def on_result(work: Background, caller: Caller, value: Value, error: ClientError | None) -> None:
-        if work.job or work.then or work.question is not None:
+        if work.has_receiver(error):
             result = Result.of(value, error)
 
             def continue_call() -> None:

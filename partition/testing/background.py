@@ -58,7 +58,7 @@ class BackgroundRunner:
     def run(self, group: int, work: Background, caller: Caller) -> None:
         """Run work, and pass the result to its group if anything awaits it."""
         result = self._attempt_job(group, work) if work.job else self._call_function(group, work)
-        if work.job or work.then or work.question is not None:
+        if work.has_receiver(result.failure()):
             self._cluster.groups[group].background_done(work, caller, result, self._cluster.now)
 
     def _call_function(self, group: int, work: Background) -> Result:

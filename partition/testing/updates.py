@@ -71,7 +71,7 @@ class Update:
             Finding("way_back", "note", f"A rollback will be refused, because {each}.") for each in missing
         ]
         self._values = [
-            GroupValues(group.store, running, group.background_work.awaited.values) for group in groups
+            GroupValues(group.store, running, group.background_work.only_in_memory) for group in groups
         ]
         for values in self._values:
             self._scan.test(values.all(self._scan.scope))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import ClassVar, Final
 from weakref import WeakValueDictionary
@@ -12,13 +12,14 @@ from msgspec.structs import replace
 from connserver.errors import ClientError
 from connserver.plugin.results import Result
 from connserver.protocol.ids import format_oid
-from connserver.protocol.model import pack
+from connserver.protocol.model import Message, pack
 from partition.features.core import Core
 from partition.features.sessions.people import People
 from partition.kernel.calls import INTERRUPTED, Continuation, Parked
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.footprints import has_taken_effect
 from partition.kernel.handlers import policies
+from partition.kernel.handlers.arguments import REFUSAL_OK
 from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import stored_call
 from partition.kernel.waiting.work import Failure, Work
@@ -42,7 +43,7 @@ class BackgroundWork:
         self._core = core
         self._people = people
         self._submit = submit
-        self.awaited: dict[int, Background] = {}
+        self._awaited: dict[int, Background] = {}
         """The work whose `then` has yet to run, by the identity of its arguments."""
         self._origins = WeakValueDictionary[int, _Origin]()
         core.outcomes.handle(Background, self._start)
@@ -56,7 +57,7 @@ class BackgroundWork:
             work = replace(work, question=request)
         if work.then and work.oid in self._core.dispatcher.store:
             work = replace(work, origin=self._origins.setdefault(work.oid, _Origin()))
-            self.awaited[id(work.arguments)] = work
+            self._awaited[id(work.arguments)] = work
         is_awaited = work.origin is not None or work.question is not None
         if is_awaited and not work.runs_again:
             work = replace(work, held=self._hold(work, caller))
@@ -64,6 +65,13 @@ class BackgroundWork:
             self._submit(work, caller)
         else:
             self._core.calls.send_from_memory(work.call, caller, partial(self.finish, work, caller))
+
+    def only_in_memory(self) -> Iterator[Background]:
+        """Yield the work whose `then` has yet to run, and is not stored."""
+        for work in self._awaited.values():
+            held = self._core.objects.get(work.held, Continuation) if work.held else None
+            if held is None or not held.then:
+                yield work
 
     def _hold(self, work: Background, caller: Caller) -> int:
         """Store what the next primary needs to end the work, if this one crashes."""
@@ -76,7 +84,7 @@ class BackgroundWork:
         # Returning the `Reply` is how games check a password, so all arguments then count as sensitive.
         is_storable = not any(work.deferred or name in work.sensitive for name in arguments)
         if is_storable:
-            held = replace(held, then=work.then, arguments=arguments)
+            held = replace(held, then=work.then, arguments=_with_options(work, arguments))
         elif question is None:
             held = replace(held, dropped=work.then)
         elif work.is_later_step and not question.awaited_by and not then.is_built_in:
@@ -99,7 +107,7 @@ class BackgroundWork:
         work = finished.work
         caller = finished.caller
         result = finished.result
-        self.awaited.pop(id(work.arguments), None)
+        self._awaited.pop(id(work.arguments), None)
         if work.held and not core.router.is_local(work.held):
             return  # a split has moved the request to another worker
         outcome: Outcome | None
@@ -107,16 +115,19 @@ class BackgroundWork:
             outcome = Outcome(error=error_of(finished.error))
         elif not work.then:
             outcome = core.dispatcher.returned(work.function, result, caller)
+            if work.question is None:
+                self._list_refusal(work, caller, outcome)
         elif work.origin is None or self._origins.get(work.oid) is not work.origin:
             outcome = Outcome(error=ClientError("not_found", f"there is no object {format_oid(work.oid)}"))
         else:
+            arguments = _with_options(work, work.arguments)
             invocation = stored_call(
-                core.dispatcher.plugins, _policy_of(work), work.then, work.oid, caller, work.arguments, result
+                core.dispatcher.plugins, _policy_of(work), work.then, work.oid, caller, arguments, result
             )
             with self._people.request_from(work.address):
                 outcome = core.executor.execute(invocation, finished)
         if outcome is None:
-            self.awaited[id(work.arguments)] = work
+            self._awaited[id(work.arguments)] = work
             return
         if work.held:
             core.calls.release(work.held)
@@ -132,6 +143,13 @@ class BackgroundWork:
             core.calls.list_late_refusal(then, result.value, outcome)
         core.outcomes.apply(outcome, caller, work.question)
 
+    def _list_refusal(self, work: Background, caller: Caller, outcome: Outcome) -> None:
+        arguments = _with_options(work, {})  # its own must not be stored
+        lost = CallObject(
+            target=work.oid, method=work.function, arguments=arguments, caller=caller, continuation=0
+        )
+        self._core.executor.list_refusal(lost, outcome, "job")
+
     def fail_soon(self, finished: _Finished, error: Refusal) -> None:
         """Answer with an error, once the outcome that is being applied is complete."""
         self._core.executor.soon(replace(finished, error=error))
@@ -144,6 +162,10 @@ class BackgroundWork:
             objects.put(
                 finished.work.held, replace(held, parked=Parked(None, RESULT_LOST, error=INTERRUPTED))
             )
+
+
+def _with_options(work: Background, arguments: Message) -> Message:
+    return {**arguments, REFUSAL_OK: True} if work.refusal_ok else arguments
 
 
 def _policy_of(work: Background) -> policies.Policy:

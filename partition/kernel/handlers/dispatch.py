@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -68,10 +68,13 @@ OTHER_METHODS = "other"
 
 
 class UpdateInProgress(ClientError):
-    """A handler was rolled back by a `WriteGate`. Stored work is parked, and the new version runs it."""
+    """A handler was rolled back by a `WriteGate`. Stored work is parked, but keeps trying."""
+
+    CODE: Final = "updating"
+    RETRY_S: Final = 5.0
 
     def __init__(self) -> None:
-        super().__init__("overloaded", "an update of the game is in progress; try again")
+        super().__init__("overloaded", "an update of the game is in progress; try again", code=self.CODE)
 
 
 class CallbackTimes(dict[str, Histogram]):

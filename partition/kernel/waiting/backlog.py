@@ -1,7 +1,7 @@
 """Limits the memory of failed work, which a player who has found a bug can produce at will.
 
 First, the player's requests are refused if they would add work for a method that keeps failing for them. That
-loses nothing, but it reaches only the requests in this group and in the player's own. Far beyond that,
+loses nothing. It also bars the calls that lead to that method, but not other timers. Far beyond that,
 further failures are final. In a worker that has reached its memory limit, refusals begin at once.
 
 Every limit applies to each method separately, so that one bug costs no other method its retries.

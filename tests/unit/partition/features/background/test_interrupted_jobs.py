@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver import Context, Object, Plugin, Reply, Result, sensitive
+from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.admin.calls import retry_call
 from partition.testing import TestWorld
 from tests.support.operator import operator
@@ -22,7 +22,14 @@ class Player(Object):
 
 @plugin.background
 def consult(question: str, **others: object) -> str:
+    if question == "why":
+        raise Refused("no_answer")
     return "yes"
+
+
+@plugin.method("oracle.wonder")
+def wonder(ctx: Context, me: Player, is_free: bool) -> None:
+    ctx.background(consult, question="why", refusal_ok=is_free)
 
 
 @plugin.method("oracle.ask")
@@ -120,3 +127,11 @@ def test_a_split_ends_a_job_once():
         world._cluster.split(0)
     assert all(len(world.fields(player)["answers"]) == 1 for player in players)
     world.check()
+
+
+def test_a_refusal_that_nothing_awaits_is_listed_unless_it_is_expected(world):
+    ann = world.login("ann")
+    for is_free in (True, False):
+        ann.call("oracle.wonder", is_free=is_free)
+    (row,) = world.discarded
+    assert (row.method, row.user) == ("game.consult", "ann") and "no_answer" in row.discarded
