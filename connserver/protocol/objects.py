@@ -153,9 +153,15 @@ def sensitive[T](default: T) -> T:
 
 COUNTED: Final = "connserver.Counted"
 Counted: TypeAlias = Annotated[T, COUNTED]
-"""Declares that a field holds an amount or a bag of items, as in `gold: Counted[int] = 0`.
+"""Declares that a field holds an amount or a bag of items.
 
 [Undo](undo.md#later-changes) then merges it with later changes. Handlers and clients see the inner type.
+
+Example:
+
+    @plugin.kind("player", user=True)
+    class Player(Object):
+        gold: Counted[int] = 0
 """
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
+from http import HTTPStatus
 from typing import Any, cast
 
 from connserver.errors import ClientError
@@ -87,7 +88,10 @@ def is_error_response(result: Value) -> bool:
 
 def error_of_response(result: Any) -> ClientError:
     """Describe a result that `is_error_response`, for operators."""
-    return ClientError("refused", f"the handler has answered with status {result[RESPONSE]['status']}")
+    status = result[RESPONSE]["status"]
+    retry_after_ms = 0 if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE) else None
+    reason = f"the handler has answered with status {status}"
+    return ClientError("refused", reason, retry_after_ms=retry_after_ms)
 
 
 def as_sent(request: PendingRequest, outcome: Outcome, caller: Caller, *, unchanged: bool) -> Return:

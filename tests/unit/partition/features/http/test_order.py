@@ -5,7 +5,7 @@ from itertools import permutations
 
 import pytest
 
-from connserver import Context, HttpRequest, Object, Plugin, Refused, Reply, Result
+from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, Result
 from connserver.admin.calls import abandon_job, retry_all_calls, retry_call
 from connserver.admin.ledger import assign_payment
 from connserver.errors import ClusterError
@@ -52,15 +52,17 @@ class Shop:
             if event not in self.ignored:
                 me.events.append(event)
 
-        def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
+        def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply | HttpResponse | None:
             event = request.json()["event"]
+            if event == "extended" and "paid" not in me.events:
+                return HttpResponse(status=503)
             if self.has_steps and event == "paid":
                 return ctx.background(ask_bank, then=note, event=event)
             return note(ctx, me, Result(), event)
 
         for path, scope in (("/pay", "/pay"), ("/v2", "/pay"), ("/other", "/other")):
 
-            def handler(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
+            def handler(ctx: Context, me: Player, request: HttpRequest) -> Reply | HttpResponse | None:
                 return pay(ctx, me, request)
 
             handler.__name__ = f"on_{path[1:]}"
@@ -273,8 +275,9 @@ def test_a_full_queue_leaves_further_requests_to_their_provider(monkeypatch: pyt
     assert shop.events() == EVENTS and shop.send("renewed") == 204
 
 
-def test_an_event_that_has_come_too_early_lets_the_one_that_it_needs_pass() -> None:
+@pytest.mark.parametrize("event", ["renewed", "extended"])
+def test_an_event_that_has_come_too_early_lets_the_one_that_it_needs_pass(event: str) -> None:
     shop = Shop()
-    assert shop.send("renewed") >= 400 and len(shop.world.parked) == 1
-    assert [shop.send("paid"), shop.send("renewed")] == [204, 204]
-    shop.assert_delivered(["paid", "renewed"])
+    assert shop.send(event) >= 400 and len(shop.world.parked) == 1
+    assert [shop.send("paid"), shop.send(event)] == [204, 204]
+    shop.assert_delivered(["paid", event])
