@@ -19,10 +19,12 @@ from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any, TypeVar
 
 from connserver.admin.client import Admin
+from connserver.admin.nodes.groups import split_group
 from connserver.admin.roles import OPERATOR, Operator
 from connserver.errors import ClusterError
 from tests.simulation.checkers import Violation
 from tests.simulation.swarm.cluster.environment import swarm_environment
+from tests.simulation.swarm.cluster.operator import TracedProgress
 from tests.simulation.swarm.cluster.scripts import Script, Scripts
 from tests.simulation.swarm.cluster.world import SwarmWorld
 from tests.simulation.swarm.failures import Failure, require
@@ -178,9 +180,17 @@ class Run:
 
     def _wait_until_served(self, rule: str) -> None:
         world = self.world
-        is_served = self.scripts.wait(
-            lambda: len(world.primaries()) == len(world.placements), SETTLE_TIMEOUT_S, 0.05
-        )
+
+        def wait() -> bool:
+            return self.scripts.wait(
+                lambda: len(world.primaries()) == len(world.placements), SETTLE_TIMEOUT_S, 0.05
+            )
+
+        is_served = wait()
+        if not is_served and world.alone and len(world.primaries()) == len(self.admin.groups):
+            # The only node has crashed before it committed a split's reservation, so the operator repeats it.
+            split_group(self.admin, 0, approve=lambda plan: None, progress=TracedProgress())
+            is_served = wait()
         require(is_served, rule, [(node.name, node.statuses) for node in world.whole_nodes])
 
     def _add_players(self) -> None:

@@ -22,7 +22,16 @@ IN_FLIGHT = (
     "cs.erasure",
     "cs.entity.deletion",
 )
-GAME_TIMERS = ("swarm.ring", "swarm.arrive", ".pay_wage", "lot.expire", ".roll", ".decay", "table.finish")
+GAME_TIMERS = (
+    "swarm.ring",
+    "swarm.arrive",
+    "swarm.spurn",
+    ".pay_wage",
+    "lot.expire",
+    ".roll",
+    ".decay",
+    "table.finish",
+)
 """The game's own timers all end. Those of the parts do not."""
 UNKNOWN_OUTCOMES = ("session_expired", "id_expired")
 

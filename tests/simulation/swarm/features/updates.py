@@ -44,6 +44,7 @@ OUTAGES = (
     "exited before it answered",
     "while it loaded",
     "was restarted just after",
+    "`group` must be a partition group",  # from a node that has just started, and has yet to hear of a split
 )
 """How a change says that a fault has stopped it. Any other error counts as a refusal."""
 
