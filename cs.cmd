@@ -17,9 +17,9 @@ set candidate="%PYTHON:"=%"
 call %candidate% %probe% <nul >nul 2>&1 && exit /b 0
 :search_path
 rem A name on the PATH may only advertise the Microsoft Store, or be a batch file, which needs `call` and no quotes.
-for %%n in (py python python3 python3.15 python3.14 python3.13) do (
+for %%n in (py python python3 python3.15) do (
   set candidate=%%n
   call %%n %probe% <nul >nul 2>&1 && exit /b 0
 )
->&2 echo cs: found no suitable Python; install Python 3.13 or newer from python.org, or set PYTHON to its path
+>&2 echo cs: found no suitable Python; install Python 3.15 from python.org, or set PYTHON to its path
 exit /b 1

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Final, Literal, TypeAlias
 
 from connserver.system.platform import LINUX, WINDOWS
 
 __all__ = ["why_unsupported"]
 
-Feature: TypeAlias = Literal[
-    "bench", "domain", "joining", "native", "profile", "python", "service", "upgrade"
-]
+Feature: TypeAlias = Literal["bench", "domain", "joining", "native", "profile", "service", "upgrade"]
 
 _NEEDS_LINUX: Final[dict[Feature, str]] = {
     # Only Linux spreads connections over the processes that share a port.
@@ -26,8 +23,6 @@ _NOT_ON_WINDOWS: Final[dict[Feature, str]] = {
     "profile": "`profile` is not supported on Windows; measure on Linux, where the game will run",
     "upgrade": "a rolling upgrade is not supported on Windows; run `cs-cluster down`, and start this version",
 }
-if sys.version_info < (3, 13):  # before it, `time.monotonic` has steps of 15.6 ms there
-    _NOT_ON_WINDOWS["python"] = "Windows needs Python 3.13 or newer; install ConnServer again with that"
 
 
 def why_unsupported(feature: Feature) -> str:

@@ -4,7 +4,7 @@
 * `needs`: which extras and game libraries a command line needs.
 * `environment`: the layout of .venv, and the stamps that say what it contains.
 * `install`: creates .venv and adds extras.
-* `pythons`: finds and ranks the machine's Pythons.
+* `pythons`: finds a suitable Python.
 * `wheels`: runs pip, and explains its failures.
 * `host`: what differs between operating systems.
 
@@ -12,6 +12,8 @@ The package uses only the standard library, and runs on Python 3.9, which is the
 """
 
 import sys
+
+REQUIRED_PYTHON = (3, 15)
 
 
 class InstallError(Exception):

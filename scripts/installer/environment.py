@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from zlib import crc32
 
-from . import host
+from . import REQUIRED_PYTHON, host
 
 GAME_EXTRAS = ("world", "providers")
 """The extras that a game needs if it imports the package of connserver with that name."""
@@ -36,11 +36,15 @@ class Environment:
         """The file that keeps a game's extra through a new installation, since a stored plugin may use it."""
         return self.path / f".{extra}"
 
-    def site_packages(self) -> list[Path]:
-        return list(self.path.glob(host.SITE_PACKAGES))
-
     def is_installed(self, extras: Iterable[str] = ()) -> bool:
         return os.access(self.python, os.X_OK) and all(self.stamp(each).exists() for each in (None, *extras))
 
     def runs_this_process(self) -> bool:
         return Path(sys.executable) == self.python
+
+    def has_usable_python(self) -> bool:
+        """Whether its Python is new enough, and starts. On Windows, python.exe outlives the real one."""
+        if self.runs_this_process():
+            return sys.version_info >= REQUIRED_PYTHON
+        probe = f"import sys; sys.exit(sys.version_info < {REQUIRED_PYTHON})"
+        return host.succeeds([str(self.python), "-c", probe])

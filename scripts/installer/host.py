@@ -54,7 +54,6 @@ if sys.platform == "win32":
 
     PYTHON, CS_CLUSTER, SITE_PACKAGES = "Scripts/python.exe", "Scripts/cs-cluster.exe", "Lib/site-packages"
     PROGRAM_SUFFIX = ".exe"
-    OLDEST_PYTHON = (3, 13)
     USUAL_BUILD = "the regular x64 build from python.org, also on Arm"
     _KEYBOARD_SIGNALS = (signal.SIGINT, signal.SIGBREAK)
 
@@ -107,7 +106,6 @@ else:
 
     PYTHON, CS_CLUSTER, SITE_PACKAGES = "bin/python", "bin/cs-cluster", "lib/*/site-packages"
     PROGRAM_SUFFIX = ""
-    OLDEST_PYTHON = (3, 11)
     USUAL_BUILD = "a 64-bit build that is not free-threaded"
     _KEYBOARD_SIGNALS = (signal.SIGINT,)
 

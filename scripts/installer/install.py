@@ -1,4 +1,4 @@
-"""Creates .venv with the best Python that has all wheels, and adds extras to it."""
+"""Creates .venv with the best Python, and adds extras to it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 
 from . import InstallError, host, say
 from .environment import GAME_EXTRAS, Environment
-from .pythons import RECOMMENDED, Python, describe, find_pythons
+from .pythons import RECOMMENDED, Python, describe, find_python
 from .wheels import MissingWheelError, Pip
 
 LOCK_POLL_INTERVAL_S = 0.1
@@ -33,7 +33,8 @@ class Installer:
                 "your own"
             )
         with self._locked():
-            python = describe(str(environment.python)) if environment.is_installed() else None
+            is_current = environment.is_installed() and environment.has_usable_python()
+            python = describe(str(environment.python)) if is_current else None
             python = python or self._create()
             for extra in extras:
                 if not environment.stamp(extra).exists():
@@ -49,25 +50,17 @@ class Installer:
             yield
 
     def _create(self) -> Python:
-        if host.runs_cluster(self._environment.path):
+        environment = self._environment
+        if host.runs_cluster(environment.path):
+            stop = f"`{self._script} down`"
+            if not environment.has_usable_python():
+                stop = f"Ctrl-C, or check out its version and run {stop}; its Python cannot run this one"
             raise InstallError(
                 "a cluster is running from this directory, whose files have changed. Stop the cluster with "
-                f"`{self._script} down`, or on Linux, put the new version into a directory of its own and "
-                "run `./cs upgrade` there"
+                f"{stop}. Or on Linux, put the new version into a directory of its own and run "
+                "`./cs upgrade` there"
             )
-        *preferred, last = find_pythons()
-        for python in preferred:
-            try:
-                return self._create_with(python)
-            except MissingWheelError as error:
-                say(f"{error}; trying another Python")
-        try:
-            return self._create_with(last)
-        except MissingWheelError as error:
-            raise self._with_remedy(error, last) from None
-
-    def _create_with(self, python: Python) -> Python:
-        environment = self._environment
+        python = find_python()
         if not python.has_venv:
             _install_venv_module(python)
         duration = (
@@ -81,7 +74,10 @@ class Installer:
                 "PYTHON to the path of another Python"
             )
         pip = Pip(environment, python, self._may_compile)
-        pip.install_lock()
+        try:
+            pip.install_lock()
+        except MissingWheelError as error:
+            raise self._with_remedy(error, python) from None
         pip.install_clone()
         environment.stamp().touch()
         return python
@@ -121,7 +117,7 @@ class Installer:
         environment.stamp(extra).touch()
 
     def _with_remedy(self, error: MissingWheelError, python: Python) -> InstallError:
-        other = "another version of Python" if python.is_recommended else RECOMMENDED
+        other = RECOMMENDED
         if python.platform == "macos-x86_64":
             other = "an arm64 build of Python, if this Mac has Apple silicon"
         delete = f"delete {self._environment.path} and " if self._environment.is_installed() else ""
@@ -129,6 +125,8 @@ class Installer:
         if python.platform in ("win32", "win-arm64"):  # psycopg-binary has neither a wheel nor sources
             return InstallError(f"{error}; {switch}")
         build = f"install C and Rust compilers, and repeat the command as `{self._script} --compile ...`"
+        if python.is_recommended:
+            return InstallError(f"{error}; {build}")
         return InstallError(f"{error}. Either:\n  - {switch}; or\n  - {build}")
 
 

@@ -53,7 +53,8 @@ class Call:
     def install_and_run(self) -> NoReturn:
         line, environment = self.line, self.environment
         # `down` must work before an installation, which a running cluster prevents, and which can fail.
-        if not (line.is_command("down") and environment.cs_cluster.exists() and self._python_works()):
+        has_command = line.is_command("down") and environment.cs_cluster.exists()
+        if not (has_command and environment.has_usable_python()):
             self._install()
         if line.requested_extra:
             say(f"connserver[{line.requested_extra}] is installed")
@@ -69,16 +70,11 @@ class Call:
             sys.stderr.flush()
         host.hand_over([*self.cs_cluster, *line.arguments])
 
-    def _python_works(self) -> bool:
-        """On Windows, the environment's python.exe outlives the Python that it starts."""
-        environment = self.environment
-        return environment.runs_this_process() or host.succeeds([str(environment.python), "-c", ""])
-
     def _is_installed(self) -> bool:
-        return self.environment.is_installed(self.line.extras())
+        return self.environment.is_installed(self.line.extras()) and self.environment.has_usable_python()
 
     def _install(self) -> None:
-        if not (self._is_installed() and self._python_works()):
+        if not self._is_installed():
             from .install import Installer
 
             Installer(self.environment, self.script, self.may_compile).install(self.line.extras())

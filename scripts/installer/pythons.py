@@ -1,4 +1,4 @@
-"""Finds the machine's Pythons, and ranks them by how likely the locked wheels exist for them."""
+"""Finds the machine's Python for which the locked wheels most likely exist."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from . import InstallError, host
+from . import REQUIRED_PYTHON, InstallError, host
 
-NEWEST_PYTHON = (3, 15)
-"""The newest version that is tested. A later one is tried last."""
-RECOMMENDED = f"Python 3.{host.OLDEST_PYTHON[1]} to 3.{NEWEST_PYTHON[1]} ({host.USUAL_BUILD})"
+RECOMMENDED = f"Python 3.{REQUIRED_PYTHON[1]} ({host.USUAL_BUILD})"
 
 DESCRIBE = """
 import importlib.util, json, platform, sys, sysconfig
@@ -57,7 +55,7 @@ class Python(NamedTuple):
     @property
     def is_recommended(self) -> bool:
         is_usual_build = self.platform in PLATFORMS_WITH_WHEELS and not self.is_free_threaded
-        return is_usual_build and self.version <= NEWEST_PYTHON
+        return is_usual_build and self.version == REQUIRED_PYTHON
 
 
 def describe(program: str) -> Python | None:
@@ -72,13 +70,13 @@ def describe(program: str) -> Python | None:
     return Python(**{**facts, "version": tuple(facts["version"]), "glibc": tuple(facts["glibc"])})
 
 
-def find_pythons() -> list[Python]:
-    """Return the Pythons to try, best first; at least one. The variable PYTHON overrides the search."""
+def find_python() -> Python:
+    """Return the best Python, or the first among equals. The variable PYTHON overrides the search."""
     chosen = os.environ.get("PYTHON", "").strip('"')
     programs = [shutil.which(chosen) or chosen] if chosen else dict.fromkeys(_programs())
     pythons = list(filter(None, map(describe, programs)))
-    if ranked := rank(pythons):
-        return ranked
+    if usable := [python for python in pythons if python.version >= REQUIRED_PYTHON and not python.has_musl]:
+        return max(usable, key=lambda python: (python.is_recommended, python.has_venv, python.is_optimized))
     if any(python.has_musl for python in pythons):
         raise InstallError("this needs a Linux with glibc, such as Debian; Alpine has musl")
     if pythons:
@@ -87,24 +85,11 @@ def find_pythons() -> list[Python]:
     else:
         problem = f"{chosen or 'python3'} is not a working Python 3"
     remedy = "and correct or unset the variable PYTHON" if chosen else "or set PYTHON to its path"
-    raise InstallError(f"{problem}; install {RECOMMENDED}, {remedy}")
-
-
-def rank(pythons: list[Python]) -> list[Python]:
-    """Keep the best build of each usable kind. The order stays, except that recommended kinds come first."""
-    kinds: dict[str, list[Python]] = {}
-    for python in pythons:
-        if python.version >= host.OLDEST_PYTHON and not python.has_musl:
-            kinds.setdefault(python.kind, []).append(python)
-    best = [max(builds, key=lambda each: (each.has_venv, each.is_optimized)) for builds in kinds.values()]
-    return sorted(best, key=lambda python: not python.is_recommended)
+    raise InstallError(f"{problem}; install {RECOMMENDED}, {remedy}. See docs/install.md")
 
 
 def _programs() -> Iterator[str]:
-    """Yield the user's default Python, then the others by falling version."""
-    minors = range(NEWEST_PYTHON[1], host.OLDEST_PYTHON[1] - 1, -1)
-    yield from _on_path("python3")[:1]
-    for name in (*(f"python3.{minor}" for minor in minors), "python3", "python"):
+    for name in ("python3", f"python3.{REQUIRED_PYTHON[1]}", "python"):
         yield from _on_path(name)
     yield sys.executable
     yield from host.pythons_outside_path()

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from . import InstallError, host
+from . import InstallError
 from .environment import Environment
 from .pythons import Python
 
@@ -19,7 +16,7 @@ ONLY_WHEELS = "--only-binary=:all:"
 NOT_FOUND = re.compile(r"No matching distribution found for ([\w.-]+)==([\w.!+]+)")
 UNREACHABLE = re.compile(r"Could not fetch URL \S+ (?!404)")
 LISTS_OF_VERSIONS = ("ERROR: Could not find a version", "ERROR: Ignored the following")
-ORJSON_GLIBC = (2, 39)
+ORJSON_SCRIPT = "connserver/admin/deploy/orjson_wheel.py"
 
 
 class MissingWheelError(InstallError):
@@ -36,44 +33,16 @@ class Pip:
         self._command += ["--disable-pip-version-check", "--no-color"]
 
     def install_lock(self, extra: str | None = None) -> None:
-        python = self._python
-        if not extra and python.version == (3, 15) and python.glibc and python.glibc < ORJSON_GLIBC:
-            self._install_orjson()
+        environment = self._environment
+        if self._python.glibc and not extra:
+            # After a failure, the installation of the whole lock compiles orjson or explains the cause.
+            script = environment.clone / ORJSON_SCRIPT
+            subprocess.call([str(environment.python), "-I", str(script), str(environment.lock())], stdout=2)
         options = ["--prefer-binary"] if self._may_compile else ["-q", ONLY_WHEELS]
-        self._run(*INSTALL, *options, "--require-hashes", "-r", str(self._environment.lock(extra)))
+        self._run(*INSTALL, *options, "--require-hashes", "-r", str(environment.lock(extra)))
 
     def install_clone(self) -> None:
-        clone = self._environment.clone
-        self._run(*INSTALL, "-q", "--no-build-isolation", "-e", str(clone))
-        if not str(clone).isascii():
-            # Python 3.11 reads .pth files in the locale's encoding, and does not start if that fails.
-            for site in self._environment.site_packages():
-                for file in site.glob("*connserver*.pth"):
-                    file.write_bytes(os.fsencode(os.path.relpath(clone, site)))
-
-    def _install_orjson(self) -> None:
-        """Install a wheel that pip would reject, although it works.
-
-        orjson's wheels for Python 3.15 are tagged for glibc 2.39, but use nothing newer than 2.17. The
-        hash is checked as usual, and an import lets the dynamic linker check the versions of all symbols.
-        """
-        environment = self._environment
-        (site,) = environment.site_packages()
-        machine = self._python.platform.removeprefix("linux-")
-        tag = f"manylinux_{ORJSON_GLIBC[0]}_{ORJSON_GLIBC[1]}_{machine}"
-        lines = environment.lock().read_text(encoding="utf-8").replace("\\\n", "").splitlines()
-        with TemporaryDirectory() as folder:
-            pin = Path(folder, "orjson.txt")
-            pin.write_text(next(line for line in lines if line.startswith("orjson==")), encoding="utf-8")
-            options = ["-q", ONLY_WHEELS, "--platform", tag, "--target", str(site), "--require-hashes"]
-            try:
-                self._run(*INSTALL, *options, "--root-user-action=ignore", "-r", str(pin))
-            except MissingWheelError:
-                return  # the installation of the whole lock finds another wheel, compiles it or reports it
-        if not host.succeeds([str(environment.python), "-I", "-c", "import orjson"]):
-            self._run("uninstall", "-qy", "orjson")
-        for file in site.glob("orjson-*.dist-info/WHEEL"):  # for `pip check`
-            file.write_bytes(file.read_bytes().replace(tag.encode(), f"linux_{machine}".encode()))
+        self._run(*INSTALL, "-q", "--no-build-isolation", "-e", str(self._environment.clone))
 
     def _run(self, *arguments: str) -> None:
         """Run pip, with its output on standard error."""

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.ci]
 @pytest.mark.parametrize(
     ("offered", "is_online", "message"),
     [
-        ("fast_dice-1.0.tar.gz", True, "fast-dice 1.0 has no wheel for Python 3.13 on linux-riscv64"),
+        ("fast_dice-1.0.tar.gz", True, "fast-dice 1.0 has no wheel for Python 3.15 on linux-riscv64"),
         ("fast_dice-1.0-cp27-cp27m-win32.whl", True, "fast-dice 1.0 has no wheel"),
         ("fast_dice-1.0.1.tar.gz", True, "does not offer fast-dice 1.0;"),
         ("fast_dice-1.0.tar.gz", False, "check the network"),
@@ -44,4 +44,4 @@ def test_a_failure_names_its_cause(
             refusing.bind(("127.0.0.1", 0))
             monkeypatch.setenv("PIP_EXTRA_INDEX_URL", f"http://127.0.0.1:{refusing.getsockname()[1]}/")
             monkeypatch.setenv("PIP_RETRIES", "0")
-        Pip(environment, Python(sys.executable, (3, 13), "linux-riscv64"), may_compile=False).install_lock()
+        Pip(environment, Python(sys.executable, (3, 15), "linux-riscv64"), may_compile=False).install_lock()

@@ -17,7 +17,9 @@ from pathlib import Path
 
 import pytest
 
+from scripts.installer import REQUIRED_PYTHON
 from scripts.installer.environment import Environment
+from scripts.installer.pythons import describe
 from tests.support.plugin_folders import write_files
 
 pytestmark = [pytest.mark.integration, pytest.mark.posix("the fake Python is a shell script")]
@@ -56,7 +58,7 @@ case "$*" in
   "-c "*) ;;
   "-I -c "*)
     if [ -e "$here/no-venv" ]; then venv=false; else venv=true; fi
-    printf '{"path":"%s","version":[3,11],"platform":"linux-x86_64","glibc":[],"has_venv":%s}' "$0" $venv ;;
+    printf '{"path":"%s","version":[3,15],"platform":"linux-x86_64","glibc":[],"has_venv":%s}' "$0" $venv ;;
   "-I -m venv "*)
     echo "$*" >>"$here/calls"
     mkdir -p "$4/bin"
@@ -331,6 +333,40 @@ def test_the_files_of_a_running_cluster_are_not_replaced(tree: Tree) -> None:
     assert tree.calls("-m venv") == 2
 
 
+@pytest.fixture
+def outdated_tree(tree: Tree) -> Tree:
+    """A tree that looks completely installed, but with a Python that is too old."""
+    python = describe("/usr/bin/python3")
+    if python is None or python.version >= REQUIRED_PYTHON:
+        pytest.skip("not applicable: the system has no older Python")
+    environment = Environment(tree.root)
+    subprocess.run([python.path, "-m", "venv", "--without-pip", environment.path], check=True)
+    environment.cs_cluster.touch()
+    environment.stamp().touch()
+    return tree
+
+
+def test_an_older_python_is_replaced_only_if_there_is_a_new_one(outdated_tree: Tree) -> None:
+    tree = outdated_tree
+    status, _, errors = tree.run("status", PYTHON="/usr/bin/python3")
+    assert status == 1 and "which is too old; install Python 3.15" in errors
+    assert Environment(tree.root).is_installed()
+    assert tree.run("status")[0] == 0
+    assert tree.calls("-m venv") == 1
+
+
+@pytest.mark.linux("elsewhere a cluster is recognized by the libraries that it has loaded")
+def test_a_cluster_on_an_older_python_is_not_stopped_with_the_new_source(outdated_tree: Tree) -> None:
+    running = outdated_tree.pretend_to_run()
+    try:
+        status, _, errors = outdated_tree.run("down")
+    finally:
+        running.kill()
+        running.communicate()
+    assert status == 1 and "check out its version" in errors
+    assert not outdated_tree.calls("-m venv")
+
+
 def test_a_failed_install_is_retried(tree: Tree) -> None:
     (tree.tools / "pip-fails").touch()
     status, out, _ = tree.run("status")
@@ -386,7 +422,7 @@ def test_a_missing_venv_module_of_debian_is_installed_or_explained(tree: Tree) -
     status, _, errors = tree.run("status", path=path)
     assert status == 1
     assert (
-        errors.splitlines()[-1] == "cs: the installation failed; run as root: apt-get install python3.11-venv"
+        errors.splitlines()[-1] == "cs: the installation failed; run as root: apt-get install python3.15-venv"
     )
     apt_get.write_text(
         f"#!/bin/sh\necho \"apt-get $*\" >>'{tree.tools}/calls'\nrm -f '{tree.tools}/no-venv'\n"
@@ -396,14 +432,14 @@ def test_a_missing_venv_module_of_debian_is_installed_or_explained(tree: Tree) -
     assert out.splitlines() == [str(tree.root), "status"], (
         "the output of apt-get must not be on standard output"
     )
-    assert tree.calls("apt-get install -yq --no-install-recommends python3.11-venv") == 1
+    assert tree.calls("apt-get install -yq --no-install-recommends python3.15-venv") == 1
 
 
 def test_a_missing_python_is_an_error(tree: Tree) -> None:
     (tree.tools / "dirname").symlink_to("/usr/bin/dirname")
     (tree.tools / "sh").symlink_to("/bin/sh")
     status, _, errors = tree.run("status", path=str(tree.tools), PYTHON="")
-    assert status == 1 and "install Python 3.11 or newer" in errors
+    assert status == 1 and "install Python 3.15" in errors
     assert not (tree.root / ".venv").exists()
 
 
@@ -412,7 +448,8 @@ def test_an_installed_tree_starts_only_one_interpreter(tree: Tree) -> None:
     venv.create(environment.path, symlinks=True)  # it has no bin/cs-cluster to start
     environment.stamp().touch()
     program = "import os, sys\ndef main(): print(os.environ['CONNSERVER_CALLED_AS'], sys.argv[1:]); exit(3)"
-    write_files(environment.site_packages()[0], {"connserver/cli.py": program})
+    (site,) = environment.path.glob("lib/*/site-packages")
+    write_files(site, {"connserver/cli.py": program})
     assert tree.run("status", "a b") == (3, f"{tree.root}/cs ['status', 'a b']\n", "")
 
 

@@ -59,7 +59,7 @@ def test_paths_of_the_source_exist(page: Path) -> None:
     assert not missing
 
 
-@pytest.mark.parametrize("script", [".ci/run", "scripts/trials/try-oldest", "scripts/trials/try-python"])
+@pytest.mark.parametrize("script", [".ci/run", "scripts/trials/try-oldest"])
 def test_the_tests_that_a_script_names_exist(script: str) -> None:
     """pytest runs nothing at all if one of its paths is missing."""
     paths = re.findall(r"\btests/[\w/]+(?:\.py)?(?![\w/{])", (ROOT / script).read_text())
