@@ -6,6 +6,6 @@
   consistent state for a recovery, and `backup_file` reads a backup. `view_schemas` locates the SQL views.
 * Without the database: `checkpoints` keep the groups on the nodes' disks, and `replacement` names a new one.
 * The embedded server, used unless a DSN is configured: `embedded`, with `account`, `lock`, `loopback` and
-  `orphans`. `programs` finds PostgreSQL's binaries, `fetch` downloads them, and `dump_programs` picks those
-  for backups.
+  `orphans`. `programs` finds PostgreSQL's binaries, `fetch` downloads them with `conda`, and `dump_programs`
+  picks those for backups.
 """

@@ -24,6 +24,11 @@ class Download(NamedTuple):
     prefix: str
 
     @property
+    def spec(self) -> str:
+        """The package's match specification."""
+        return f"{self.name} {self.versions}"
+
+    @property
     def lock(self) -> Path:
         """The file that pins the package and its dependencies."""
         return Path(__file__).with_name(f"{self.name}.lock")

@@ -1,4 +1,4 @@
-"""Write the lock files in connserver/storage, which pin the packages of PostgreSQL and rclone.
+"""Write the lock files in connserver/storage, which pin the packages of PostgreSQL, rclone and Python.
 
     .venv/bin/python scripts/generate/lock_programs.py [PACKAGE...]
 
@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from pathlib import Path
 
 from rattler import BuildString, Gateway, GenericVirtualPackage, PackageName, Subdir, Version
 from rattler.exceptions import SolverError
 
-from connserver.storage.downloads import DOWNLOADS, Download
-from connserver.storage.fetch import newest_packages
+from connserver.storage import conda
+from connserver.storage.downloads import DOWNLOADS
 
+SPECS = {name: download.spec for name, download in DOWNLOADS.items()} | {"python": conda.PYTHON}
 PLATFORMS = {
     "linux-64": {"__unix": "0", "__glibc": "2.28"},
     "linux-aarch64": {"__unix": "0", "__glibc": "2.28"},
@@ -27,10 +29,10 @@ PLATFORMS = {
 """The oldest systems on which the packages must run."""
 
 
-async def lines(download: Download, platform: str) -> list[str]:
+async def lines(spec: str, platform: str) -> list[str]:
     """The lines of a platform: its name, then file, size and SHA-256 of a package."""
-    packages = await newest_packages(
-        download,
+    packages = await conda.newest_packages(
+        spec,
         Gateway(),
         Subdir(platform),
         [
@@ -47,16 +49,18 @@ async def lines(download: Download, platform: str) -> list[str]:
     return sorted(found)
 
 
-async def write_lock(download: Download) -> None:
+async def write_lock(name: str) -> None:
     """Write the file."""
     text = ""
     for platform in PLATFORMS:
+        if name == "python" and not platform.startswith("linux"):
+            continue  # only servers download it
         try:
-            text += "".join(await lines(download, platform))
+            text += "".join(await lines(SPECS[name], platform))
         except SolverError as error:
             print(f"{platform} is left out: {error}", file=sys.stderr)
-    download.lock.write_text(text, "ascii", newline="\n")
+    Path(conda.__file__).with_name(f"{name}.lock").write_text(text, "ascii", newline="\n")
 
 
-for name in sys.argv[1:] or DOWNLOADS:
-    asyncio.run(write_lock(DOWNLOADS[name]))
+for name in sys.argv[1:] or SPECS:
+    asyncio.run(write_lock(name))

@@ -18,12 +18,12 @@ from typing import Any
 import pytest
 
 from connserver.admin.backup.rclone import find_rclone
-from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.storage.account import current_account
 from connserver.storage.downloads import POSTGRESQL
 from connserver.storage.programs import find_programs
 from tests.deploy.dockerfile import ROOT
+from tests.support import shared
 
 ACCOUNT = pwd.getpwnam("nobody")
 AS_ACCOUNT = ["setpriv", f"--reuid={ACCOUNT.pw_uid}", f"--regid={ACCOUNT.pw_gid}", "--clear-groups"]
@@ -44,24 +44,33 @@ echo ready
 while :; do sleep 3600 & wait; done
 """
 """The first process of a server for `deploy`, in PRIVATE namespaces. Its files are in the directory $0."""
+NEW_ENVIRONMENT = ROOT / "connserver/admin/deploy/environment.sh"
+SYSTEM_PYTHON = "/usr/bin/python3"
+"""For clients on a server, where the tests' own Python may be hidden."""
+
+
+def server_environment() -> Path:
+    """Return an empty environment as `deploy` creates it, which all tests share."""
+    environment = shared.folder() / "server-environment"  # not the folder of `once`, which is renamed
+    shared.once("has-environment", lambda _: subprocess.run(["sh", NEW_ENVIRONMENT, environment], check=True))
+    return environment
 
 
 def install(folder: Path) -> Path:
     """Create an installation of this source that every account can run, and return its Python."""
-    name, python = f"python3.{sys.version_info.minor}", folder / "bin/python"
-    for base in filter(Path.exists, (Path(sys.executable), Path("/usr/bin", name))):
-        subprocess.run([base, "-m", "venv", "--clear", "--without-pip", folder], check=True)
-        (folder / "lib" / name / "site-packages/source.pth").write_text(
-            f"{ROOT}\n{sysconfig.get_path('purelib')}\n"
-        )
-        (folder / "lib/connserver").symlink_to(POSTGRESQL.environment_folder().parent)
-        probe = [*AS_ACCOUNT, "env", str(python), "-c", "import connserver, zmq"]
-        if not subprocess.run(probe, capture_output=True, check=False).returncode:
-            return python
-    pytest.skip(f"needs a {name} and a source directory that every account can read")
+    base = server_environment() / "python/bin/python3"
+    python = folder / "bin/python"
+    subprocess.run([base, "-m", "venv", "--clear", "--without-pip", folder], check=True)
+    (site,) = folder.glob("lib/python*/site-packages")
+    (site / "source.pth").write_text(f"{ROOT}\n{sysconfig.get_path('purelib')}\n")
+    (folder / "lib/connserver").symlink_to(POSTGRESQL.environment_folder().parent)
+    probe = [*AS_ACCOUNT, "env", str(python), "-c", "import connserver, zmq"]
+    if subprocess.run(probe, capture_output=True, check=False).returncode:
+        pytest.skip("needs a source directory that every account can read")
+    return python
 
 
-def complete_environment(python: Path, plan: Plan) -> None:
+def complete_environment(python: Path) -> None:
     """Make an installation look as if `deploy` had built it."""
     find_programs(current_account(), python.parent)  # the server has no network to download PostgreSQL
     find_rclone()
@@ -69,13 +78,13 @@ def complete_environment(python: Path, plan: Plan) -> None:
         '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
     )
     python.with_name("cs-cluster").chmod(0o755)
-    for marker in (COMPLETE, ".complete-{}.{}".format(*plan.server.python)):
-        (python.parents[1] / marker).touch()
+    (python.parents[1] / COMPLETE).touch()
 
 
 def write_stand_ins(folder: Path, ssh: str) -> None:
     """Create a directory with the programs that `deploy` calls. `ssh` is a line of shell."""
-    systemctl = shlex.join([sys.executable, "-P", str(Path(__file__).with_name("systemctl.py"))])
+    python = install(folder.with_name("tools"))
+    systemctl = shlex.join([str(python), "-P", str(Path(__file__).with_name("systemctl.py"))])
     programs = {"ssh": ssh, "systemctl": f'exec {systemctl} "$@"', "dpkg-query": "printf installed"}
     folder.mkdir()
     for name, line in programs.items():

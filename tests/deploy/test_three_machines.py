@@ -24,7 +24,15 @@ from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.status import Status
 from connserver.cluster.outage import find_outage
 from connserver.config.load import load_for_other_host
-from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
+from tests.deploy.server import (
+    AS_SSHD,
+    BOOT,
+    PRIVATE,
+    SYSTEM_PYTHON,
+    complete_environment,
+    install,
+    write_stand_ins,
+)
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
 from tests.support.deployment import decline_offsite_copy, plan_deployment
@@ -113,7 +121,7 @@ class Fleet:
         (self.folder / name).write_text(enter)
         config = load_for_other_host(self.game / "cluster.toml")
         plan = plan_deployment(config, Server(f"root@{name}"), None, force=True, show=ignore)
-        complete_environment(install(disk / plan.home[1:] / "environments" / plan.environment), plan)
+        complete_environment(install(disk / plan.home[1:] / "environments" / plan.environment))
 
     def destroy(self, name: str) -> None:
         os.kill(self.pids.pop(name), signal.SIGKILL)
@@ -198,7 +206,7 @@ class Fleet:
     def versions(self) -> set[str]:
         """The versions of the plugin and the page that each machine serves, and of its page on disk."""
         urls = [f"https://{self.addresses[name]}/{path}" for name in self.servers for path in ("", "version")]
-        served = self.run(self.servers[0], shlex.join([sys.executable, "-c", FETCH, *urls])).split()
+        served = self.run(self.servers[0], shlex.join([SYSTEM_PYTHON, "-c", FETCH, *urls])).split()
         return {*served, *(self.run(name, "cat /opt/*/game/web/index.html") for name in self.servers)}
 
 
@@ -278,7 +286,7 @@ def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fl
 def test_three_machines_are_restored_together(fleet: Fleet) -> None:
     def plugin_versions(*names: str) -> set[str]:
         urls = [f"https://{ADDRESSES[name]}/version" for name in names]
-        return {*fleet.run("s1", shlex.join([sys.executable, "-c", FETCH, *urls])).split()}
+        return {*fleet.run("s1", shlex.join([SYSTEM_PYTHON, "-c", FETCH, *urls])).split()}
 
     (fleet.game / "cluster.toml").write_text(f"{SETTINGS}[backup]\nevery_hours = 24\n")
     for name in ("s1", "s2", "s3"):

@@ -22,9 +22,9 @@ from connserver.admin.backup.rclone import find_rclone, is_outdated
 from connserver.errors import StorageError
 from connserver.storage import programs
 from connserver.storage.account import current_account, own_account
+from connserver.storage.conda import fetch
 from connserver.storage.downloads import POSTGRESQL, RCLONE
 from connserver.storage.embedded import EmbeddedPostgres
-from connserver.storage.fetch import fetch
 from connserver.storage.lock import StateLock
 from connserver.storage.programs import find_programs
 
@@ -173,11 +173,11 @@ def test_a_package_with_the_wrong_hash_is_refused(tmp_path: Path, monkeypatch: p
     monkeypatch.setenv("HOME", str(tmp_path))
     lock = "".join(f"{line[:-64]}{'0' * 64}\n" for line in POSTGRESQL.lock.read_text().splitlines())
     with pytest.raises(Exception, match="hash mismatch"):
-        asyncio.run(fetch(POSTGRESQL, tmp_path / "a", tmp_path / "b", lock))
+        asyncio.run(fetch(POSTGRESQL.spec, tmp_path / "a", tmp_path / "b", title="", lock=lock))
 
 
 def test_an_architecture_missing_from_the_lock_gets_the_newest_packages(tmp_path: Path) -> None:
-    asyncio.run(fetch(POSTGRESQL, tmp_path / "a", tmp_path / "a", lock=""))
+    asyncio.run(fetch(POSTGRESQL.spec, tmp_path / "a", tmp_path / "a", title="", lock=""))
     version = subprocess.run(
         [tmp_path / "a/bin/postgres", "-V"], capture_output=True, text=True, check=True
     ).stdout

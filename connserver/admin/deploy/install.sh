@@ -51,7 +51,7 @@ summarize_pip() {
   done
 }
 
-is_complete() { [ -e "$environment/.complete-$(/usr/bin/python3 -V | grep -o '3\.[0-9]*' | head -n 1)" ]; }
+is_complete() { [ -e "$environment/.complete" ]; }
 
 # An environment is built in its final place, because its scripts contain their path.
 install_connserver() {
@@ -62,7 +62,10 @@ install_connserver() {
     echo "The disk of $home has less than 1 GiB free, so a new environment could fill it; enlarge it, or delete files."
     return 1
   fi
-  quietly /usr/bin/python3 -m venv "$environment" || return
+  echo "  downloading Python"
+  quietly /usr/bin/python3 -m zipfile -e "$upload"/connserver-*.whl "$upload/source" || return
+  quietly sh "$upload/source/connserver/admin/deploy/environment.sh" "$environment" \
+    "$upload/requirements-world.lock" || return
   set -- "$environment/bin/pip" install --disable-pip-version-check --prefer-binary --no-compile --no-deps
   {
     "$@" --require-hashes -r "$upload/requirements-world.lock" -r "$upload/requirements-providers.lock" 2>&1 &&

@@ -29,7 +29,7 @@ from connserver.runtime.web_files.problems import files_note
 from connserver.util.quantities import counted, megabytes
 from connserver.util.text_file import decode_text
 
-PACKAGES: Final = ("ca-certificates", "python3-venv")
+PACKAGES: Final = ("ca-certificates", "python3-venv", "tzdata")
 MAX_LISTED: Final = 5
 
 

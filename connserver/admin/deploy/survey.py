@@ -26,6 +26,7 @@ from connserver.protocol.records import convert
 from connserver.util.text_file import decode_text
 
 OLDEST_PYTHON: Final = (3, 11)
+"""Of the system's Python, which only downloads the one that runs the game."""
 SUPPORTED: Final = "use Debian 12, Ubuntu 24.04 or a later release"
 
 

@@ -10,8 +10,7 @@ field() { printf '%s=%s\0' "$1" "$2"; }
 field system "$(. /etc/os-release && echo "$PRETTY_NAME")"
 field apt "$(command -v apt-get)"
 field systemd "$([ -d /run/systemd/system ] && echo yes)"
-python=$(/usr/bin/python3 -V 2>/dev/null | grep -o '3\.[0-9]*' | head -n 1)
-field python "$python"
+field python "$(/usr/bin/python3 -V 2>/dev/null)"
 # Clones of an image share their machine ID, and containers their boot ID.
 field identity "$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
 field addresses "$(hostname -I)"
@@ -30,7 +29,7 @@ field local "$(cat "$home/game/local.toml" 2>/dev/null)"
 if [ -n "$command" ]; then
   field status "$("${command%% *}" -P -c "$2" "$settings" </dev/null 2>/dev/null)"
 fi
-field environments "$(ls "$home"/environments/*/".complete-$python" 2>/dev/null)"
+field environments "$(ls "$home"/environments/*/.complete 2>/dev/null)"
 field services "$(ls /etc/systemd/system/connserver-*.service 2>/dev/null)"
 field listening "$(grep -hs ' 0A ' /proc/net/tcp /proc/net/tcp6)"
 field record "$(cat "$home/deployed.json" 2>/dev/null)"

@@ -30,9 +30,8 @@ from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
 from connserver.plugin.requirements import installed_version
 
-COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
-"""Marks a Python environment that has all its libraries. It never changes under a service, but must be
-rebuilt once an upgrade of the system has replaced its Python."""
+COMPLETE: Final = ".complete"
+"""Marks a Python environment that has all its libraries, and never changes again. 0.9.0 adds a suffix."""
 ABANDONED_S: Final = 86_400
 
 
@@ -85,9 +84,11 @@ def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> 
     commands = (process.info["cmdline"] for process in psutil.process_iter(["cmdline"]))
     programs = [new, serving or new, *(Path(command[0]) for command in commands if command)]
     for environment in folder.iterdir():
-        is_spare = new == serving and (environment / COMPLETE).exists()
+        markers = list(environment.glob(f"{COMPLETE}*"))
+        is_spare = new == serving and bool(markers)
         if not is_spare and not any(program.is_relative_to(environment) for program in programs):
-            (environment / COMPLETE).unlink(missing_ok=True)
+            for marker in markers:
+                marker.unlink()
             shutil.rmtree(environment, ignore_errors=True)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import errno
 import re
 import signal
@@ -11,7 +12,7 @@ import zipfile
 from base64 import b64encode
 from contextlib import nullcontext
 from hashlib import sha256
-from importlib import metadata
+from importlib import metadata, resources
 from io import BytesIO
 from pathlib import Path
 from unittest.mock import MagicMock, Mock
@@ -38,6 +39,7 @@ from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.survey import OLDEST_PYTHON
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.host.checks.production_settings import setting_advice
 from connserver.admin.operations import ignore
@@ -305,6 +307,23 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
         (tmp_path / "half built").mkdir()
         remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
+
+
+def test_the_environment_of_the_last_release_is_kept_until_the_next_change(tmp_path: Path) -> None:
+    write(tmp_path, {"former/.complete-3.11": "", f"serving/{COMPLETE}": ""})
+    serving = tmp_path / "serving/bin/python"
+    remove_other_environments(tmp_path, serving, serving)
+    assert (tmp_path / "former/.complete-3.11").exists()
+    remove_other_environments(tmp_path, tmp_path / "next/bin/python", serving)
+    assert {path.name for path in tmp_path.iterdir()} == {"serving"}
+
+
+@pytest.mark.parametrize(
+    "name", ["storage/conda.py", "admin/deploy/server/status_probe.py", "admin/plugins/probe.py"]
+)
+def test_scripts_for_the_servers_own_python_have_its_syntax(name: str) -> None:
+    """The probes run there while 0.9.0 is serving."""
+    ast.parse((resources.files("connserver") / name).read_text("utf-8"), feature_version=OLDEST_PYTHON)
 
 
 @pytest.mark.linux("a server with a domain")
