@@ -1,15 +1,16 @@
 # Image of a ConnServer node. It runs under any UID, even one without a user name. Build it in the repository root:
 #   docker build -f deploy/docker/Dockerfile -t connserver .
 FROM debian:trixie-slim AS base
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates openssh-client python3 \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates media-types openssh-client tzdata \
   && rm -rf /var/lib/apt/lists/*
 
 FROM base AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
 WORKDIR /source
 COPY . .
+# The environment contains its own Python, from conda-forge.
 # Download the locked packages and verify their hashes, then install only those that the server and games need.
-RUN python3 -m venv /opt/connserver \
+RUN sh connserver/admin/deploy/environment.sh /opt/connserver \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements.lock -d /packages \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-world.lock -d /packages \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-providers.lock -d /packages \
