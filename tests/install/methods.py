@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from scripts.installer.wheels import ORJSON_SCRIPT
 from tests.support.ports import free_ports
 from tests.support.shared import once
 
@@ -92,6 +93,8 @@ class Installation:
 def with_pip(source: str | Path, python: str, directory: Path) -> Installation:
     environment = directory / "env"
     run(python, "-m", "venv", environment, cwd=directory)
+    # As the manual says for an older glibc; otherwise pip would compile it.
+    run(environment / "bin" / "python", "-I", ROOT / ORJSON_SCRIPT, ROOT / "requirements.lock", cwd=directory)
     run(environment / "bin" / "pip", "install", "-q", source, cwd=directory)
     return Installation(environment, environment / "bin" / "cs-cluster")
 
