@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import secrets
 import shutil
 import signal
 import subprocess
@@ -176,7 +177,8 @@ class Container:
 
 def check(container: Container, health: Sequence[str], state: Path) -> None:
     """Check that the container starts, serves, leaves no zombies and shuts down gracefully."""
-    printed = container.wait_for("cs-cluster", "send", '{"msg":"chat.join","room":"tea"}')
+    script = f"login token=key-{secrets.token_urlsafe(32)}\nchat.join room=tea"
+    printed = container.wait_for("sh", "-c", 'echo "$0" | cs-cluster client', script)
     (reply,) = (line for line in map(json.loads, printed.splitlines()) if line["msg"] == "chat.join")
     assert reply["status"] == 0, printed
     print("a client was served:", reply)
