@@ -58,8 +58,8 @@ install_connserver() {
   ! is_complete || return 0
   echo "Installing ConnServer into $environment"
   rm -rf "$environment"
-  if [ "$(df --output=avail -m "$home" | tail -n 1)" -lt 1024 ]; then
-    echo "The disk of $home has less than 1 GiB free, so a new environment could fill it; enlarge it, or delete files."
+  if [ "$(df --output=avail -m "$home" | tail -n 1)" -lt 2048 ]; then
+    echo "The disk of $home has less than 2 GiB free, so a new environment could fill it; enlarge it, or delete files."
     return 1
   fi
   echo "  downloading Python"
