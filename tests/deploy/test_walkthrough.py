@@ -210,7 +210,8 @@ def test_a_container_keeps_the_key_for_secrets_in_its_volume(servers: tuple[Serv
     assert_healthy(server)
     assert "game.js" in servers[1].get(PAGE)
     server.cs("down", as_root=False)
-    assert json.loads(server.cs("reset --yes --json", as_root=False))["kept"] == [str(key)]
+    kept = json.loads(server.cs("reset --yes --json", as_root=False))["kept"]
+    assert kept == [str(key.with_name("backups.d")), str(key)]
 
 
 def test_certbots_files_stay_readable_after_a_renewal(servers: tuple[Server, Server]) -> None:
