@@ -26,7 +26,7 @@ from msgspec import Struct
 from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import COMPILER_OUTPUT_CHARS, COMPILER_TIMEOUT_S
-from connserver.util.files import replacing
+from connserver.util.files import Owner, make_directory, replacing
 
 HERE: Final = Path(__file__).parent
 """The folder of connserver.h and connserver.hpp, which plugins include."""
@@ -197,6 +197,16 @@ def cache_folder() -> Path:
             "from it; run chmod 700 as its owner, or set CS_NATIVE_CACHE to another directory"
         )
     return folder
+
+
+@contextlib.contextmanager
+def temporary_cache(uid: int, gid: int) -> Iterator[dict[str, str]]:
+    """Yield the environment variables that give a check as the service's account a cache. It has no home."""
+    with tempfile.TemporaryDirectory(prefix="cs-native-") as folder:
+        Path(folder).chmod(0o711)
+        cache = Path(folder, "cache")
+        make_directory(cache, 0o700, Owner(uid, gid))
+        yield {"CS_NATIVE_CACHE": str(cache)}
 
 
 def _user_cache() -> Path:

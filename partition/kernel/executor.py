@@ -173,6 +173,11 @@ class Executor:
             if has_backlog:
                 self._pass_on_backpressure(invocation, outcome, again)
             return outcome
+        return self._handle_error(invocation, outcome, error, again)
+
+    def _handle_error(
+        self, invocation: Invocation, outcome: Outcome, error: ClientError, again: Again
+    ) -> Outcome | None:
         if isinstance(error, MustBorrow):
             return self._restart(invocation, error, again) or outcome
         if isinstance(error, PaymentDiffers):

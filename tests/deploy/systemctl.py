@@ -28,6 +28,10 @@ def stop(unit: Path) -> None:
 def start(unit: Path) -> None:
     settings = dict(line.split("=", 1) for line in unit.read_text().splitlines() if "=" in line)
     account, journal = pwd.getpwnam(settings["User"]), unit.with_suffix(".journal")
+    cache = Path("/run", settings["CacheDirectory"] + "-cache")
+    cache.mkdir(0o755, exist_ok=True)
+    os.chown(cache, account.pw_uid, account.pw_gid)
+    environment = {"PATH": os.defpath, "HOME": account.pw_dir, "CS_NATIVE_CACHE": str(cache)}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, journal.open("w") as output:
         notifications.bind(f"\0notify-{os.getpid()}")
         notifications.settimeout(0.2)
@@ -37,7 +41,7 @@ def start(unit: Path) -> None:
         process = subprocess.Popen(
             [*as_account, *shlex.split(settings["ExecStart"])],
             cwd="/",
-            env={"PATH": os.defpath, "HOME": account.pw_dir, "NOTIFY_SOCKET": f"@notify-{os.getpid()}"},
+            env={**environment, "NOTIFY_SOCKET": f"@notify-{os.getpid()}"},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

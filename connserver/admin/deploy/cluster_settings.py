@@ -30,7 +30,7 @@ def settings_digest(text: str) -> str:
             table = document.get(section, {})
             document[section] = {key: value for key, value in table.items() if key not in keys}
         text = json.dumps(document | {"nodes": None}, sort_keys=True, default=str)
-    except (tomllib.TOMLDecodeError, AttributeError):
+    except tomllib.TOMLDecodeError, AttributeError:
         pass  # a damaged file equals no other
     return sha256(text.encode()).hexdigest()
 

@@ -81,7 +81,7 @@ class Execution:
                     )
                 if not roles.dead:  # no node restarts while another is down
                     prepared[names[0]].run("await-addresses")
-            except (ClusterError, KeyboardInterrupt):
+            except ClusterError, KeyboardInterrupt:
                 self.progress.say(
                     "Not all machines use the new addresses yet. To continue, repeat this command."
                 )
@@ -105,7 +105,7 @@ class Execution:
                 for newcomer, machine in zip(roles.newcomers, prepared, strict=True):
                     self.progress.say(f"Adding {newcomer.destination}")
                     machine.run("join", input=msgspec.json.encode(self._invite(newcomer)))
-            except (ClusterError, KeyboardInterrupt):
+            except ClusterError, KeyboardInterrupt:
                 self.progress.say("Not all machines have joined yet. To continue, repeat this command.")
                 raise
 

@@ -54,6 +54,6 @@ def _git(game: Path, *words: str) -> str | None:
     """Return the output, or None if Git fails or is missing."""
     try:
         result = subprocess.run(["git", *words], cwd=game, input=b"", capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return result.stdout.decode(errors="replace").strip()

@@ -20,6 +20,7 @@ from connserver.admin.output_files import save
 from connserver.config import Locations
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.errors import ClusterError
+from connserver.native.build import temporary_cache
 from connserver.util.files import Owner
 
 if TYPE_CHECKING:
@@ -269,18 +270,19 @@ def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None]
     require_access(existing_secrets(config), owner)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
     try:
-        check = subprocess.run(
-            command,
-            user=account.uid,
-            group=account.gid,
-            extra_groups=system.group_ids(account),
-            cwd="/",
-            env={"PATH": os.defpath, "CS_STATE_DIR": str(config.local.state_dir)},
-            capture_output=True,
-            encoding="utf-8",
-            errors="replace",
-            check=False,
-        )
+        with temporary_cache(account.uid, account.gid) as cache:
+            check = subprocess.run(
+                command,
+                user=account.uid,
+                group=account.gid,
+                extra_groups=system.group_ids(account),
+                cwd="/",
+                env={"PATH": os.defpath, "CS_STATE_DIR": str(config.local.state_dir), **cache},
+                capture_output=True,
+                encoding="utf-8",
+                errors="replace",
+                check=False,
+            )
         problem = "" if check.returncode == 0 else (check.stdout + check.stderr).strip()
     except OSError as error:
         problem = f"{sys.executable}: {error.strerror}"

@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,6 +25,7 @@ from connserver.admin.plugins.check import LOAD_TIMEOUT_S
 from connserver.cluster.messages import Image
 from connserver.config.serialization import from_text
 from connserver.errors import ClusterError, ConnServerError
+from connserver.native.build import temporary_cache
 from partition.interface.rehearsal import Findings, rehearse, try_start
 
 PROBE: Final = Path(__file__).with_name("probe.py")
@@ -62,19 +63,26 @@ def run_rehearsal(
 ) -> Findings:
     """Raises ClusterError if there is no result. By default, the process has this one's account."""
     credentials: dict[str, Any] = {}
-    if account_name:
-        if (account := system.find_account(account_name)) is None:
-            raise ClusterError(f"the service's account {account_name} does not exist; create it")
-        credentials = {"user": account.uid, "group": account.gid, "extra_groups": system.group_ids(account)}
-    process = subprocess.run(
-        [sys.executable, "-P", "-Xutf8", "-m", __name__],
-        input=msgspec.json.encode(request),
-        cwd=directory,
-        env=environment,
-        capture_output=True,
-        check=False,
-        **credentials,
-    )
+    with ExitStack() as stack:
+        if account_name:
+            if (account := system.find_account(account_name)) is None:
+                raise ClusterError(f"the service's account {account_name} does not exist; create it")
+            credentials = {
+                "user": account.uid,
+                "group": account.gid,
+                "extra_groups": system.group_ids(account),
+            }
+            cache = stack.enter_context(temporary_cache(account.uid, account.gid))
+            environment = {**cache, **(os.environ if environment is None else environment)}
+        process = subprocess.run(
+            [sys.executable, "-P", "-Xutf8", "-m", __name__],
+            input=msgspec.json.encode(request),
+            cwd=directory,
+            env=environment,
+            capture_output=True,
+            check=False,
+            **credentials,
+        )
     with suppress(msgspec.DecodeError):
         return msgspec.json.decode(process.stdout, type=Findings)
     reason = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from http import HTTPStatus
 from typing import Any, cast
 
 from connserver.errors import ClientError
