@@ -10,6 +10,7 @@ import pytest
 from connserver.devtools.scaffold import GAMES, Game, scaffold
 from connserver.errors import ClientError
 from connserver.testing import TestWorld
+from partition.features.scheduling.task_schedule import TIMEOUT_PAUSE_S
 from tests.support.templates import edit_plugin
 
 NAMES = ("ann", "bob", "cat")
@@ -92,6 +93,8 @@ def gems(play):
     world.advance(5)
     connected = {player.user for player in play.players if player.connected}
     assert set(play.only("lobby")["connected"]) == play.members("lobby") & connected
+    if oid in world.all("match"):  # its tick pauses after the injected timeouts
+        world.advance(TIMEOUT_PAUSE_S.longest)
     assert oid not in world.all("match")
     assert [row["name"] for row in ann.call("best.top")["rows"] if row["score"] >= 100] == ["ann"]
 

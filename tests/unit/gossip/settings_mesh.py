@@ -120,7 +120,7 @@ class SettingsMesh(Mesh):
                 self._pid += 1
                 self.attach(name, group, self._pid)
         state = "starting" if name in self._loading else "ready"
-        rows = [ProcessRecord(name, "worker", f"w-{name}", 1, state, 0, "", "")]
+        rows = [ProcessRecord(name, "worker", f"w-{name}-{self.groups}", 1, state, 0, "", "")]  # for all
         rows += [
             ProcessRecord(name, "worker", f"w-{name}-{group}", 1, "starting", 3, "", "", "aborted")
             for node, group in sorted(self.crashing)
