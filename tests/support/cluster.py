@@ -36,6 +36,7 @@ from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl
 from tests.support import alert_coverage
 from tests.support.admin import WireAdmin
+from tests.support.commits import OTHER_PYTHON
 from tests.support.forked import Forked, run_command, start_command
 from tests.support.ports import free_ports
 from tests.support.shared import give_database
@@ -120,7 +121,8 @@ class Cluster:
 
     @property
     def command(self) -> list[str]:
-        return [sys.executable, "-P", "-m", *self.program, *self.words]
+        python = self.environment.get(OTHER_PYTHON, sys.executable)
+        return [python, "-P", "-m", *self.program, *self.words]
 
     @property
     def words(self) -> list[str]:

@@ -12,6 +12,9 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 CHANGELOG = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+OTHER_PYTHON = "RELEASE_PYTHON"
+"""The environment variable that names the Python of a release, if that is not the tests' own."""
+
 RELEASE_COMMITS = dict(reversed(re.findall(r"^\| ([\d.]+) \| `([0-9a-f]+)` \|", CHANGELOG, re.MULTILINE)))
 """The commit of each release by its number, oldest first, from the changelog's table."""
 
