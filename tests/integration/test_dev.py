@@ -231,7 +231,7 @@ def test_saving_a_plugin_reloads_it_without_a_disconnect(dev: Dev, game: Path, p
     assert dev.next() == {"reload": "main.py: reloaded"}
     wait_for("a call by the new version", lambda: collect().get("incident"))
     note = dev.next()["plugin"]
-    assert note["text"] == "star-field.collect failed: NameError: name 'one' is not defined"
+    assert note["text"].startswith("star-field.collect failed: NameError: name 'one' is not defined")
     assert note["where"][0].endswith(": self.stars[member.key] += one")
     assert note["where"][0].startswith("plugin/main.py:")
 

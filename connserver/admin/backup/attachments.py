@@ -61,6 +61,8 @@ class Origin(AdminRecord):
     is_copy: bool
     is_service: bool
     is_isolated: bool = False
+    directory: str = ""
+    """The cluster's state directory."""
     level: int = 0
     """The cluster's feature level, or 0 if the backup does not record it."""
 
@@ -76,6 +78,7 @@ class Origin(AdminRecord):
             is_copy=is_copy(config) or _was_run_by_dev(config),
             is_service=is_service(config),
             is_isolated=is_isolated(config),
+            directory=str(directory),
             level=stored_feature_level(directory / node.name for node in config.nodes) or 0,
         )
 
