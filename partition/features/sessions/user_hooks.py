@@ -82,7 +82,7 @@ class UserHooks:
     def _last_image(self, user: Object, stored: Image) -> Image:
         """Include the changes of the handler that deleted the user, which may have paid out its gold."""
         try:
-            return store_new(self._dispatcher.plugins.kind_of_user(), user, None).image
+            return store_new(self._dispatcher.plugins.kind_of_user(), user).image
         except Exception:  # the fields of a deleted object were never checked, so they can hold anything
             return stored
 

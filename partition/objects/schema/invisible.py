@@ -5,8 +5,7 @@ declared again. Two things can be invisible: fields of the object, and members (
 visible fields.
 
 A TypedDict is a plain map, which plugins change, move and copy. Its invisible members are therefore kept
-beside it, in a `Part`. When the object is stored, `stored_value` gives them to the same map, wherever it is
-now; failing that, to the map that has taken its place; and failing that, to an equal map.
+beside it, in a `Part`. `partition.objects.tracking.moves` finds out where they belong after a transaction.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 
-import msgpack
 from msgspec import Struct, field
 
 from partition.objects.schema.remainders import REMAINDERS
@@ -73,20 +71,23 @@ class Invisible(Struct, eq=False):
     """The invisible data of an object: its own `fields`, and the `parts` in each visible field."""
 
     fields: dict[str, Any] = field(default_factory=dict)
-    parts: dict[str, list[Part]] = field(default_factory=dict)
+    parts: dict[str, Iterable[Part]] = field(default_factory=dict)
     packed: dict[str, bytes] = field(default_factory=dict)
     """A cache of the stored forms of the invisible fields, and of those with parts."""
+    origins: dict[str, Any] = field(default_factory=dict)
+    """During a transaction, the `Origins` of the fields with parts that it has used."""
 
-    def known(self, names: Iterable[str]) -> Parts:
-        """Index the parts of these fields by the identity of their visible maps."""
-        return {id(part.visible): part for name in names for part in self.parts.get(name, ())}
-
-    def with_parts(self, name: str, parts: list[Part]) -> Invisible | None:
+    def with_parts(self, name: str, parts: Iterable[Part]) -> Invisible | None:
         """Return a copy with other parts for one field, or None if no invisible data is left."""
         others = {other: field_parts for other, field_parts in self.parts.items() if other != name}
+        packed = {other: data for other, data in self.packed.items() if other != name}
         if parts:
             others[name] = parts
-        return Invisible(self.fields, others) if self.fields or others else None
+        return Invisible(self.fields, others, packed) if self.fields or others else None
+
+    def stored_value(self, name: str, value: Any) -> Any:
+        """Return the committed value of a visible field with its invisible members."""
+        return merged(value, {part.steps: part for part in self.parts.get(name, ())})
 
     def paths(self) -> Iterator[str]:
         """Yield the path of each invisible field and member, such as "ships" or "merchants.*.wins"."""
@@ -104,60 +105,13 @@ class Invisible(Struct, eq=False):
         return {"fields": self.fields, "parts": parts}
 
 
-Parts: TypeAlias = Mapping[int, Part]
-"""The parts of the fields that a transaction uses, by the id of the visible map."""
-
-
-def stored_value(value: Any, own: Iterable[Part], known: Parts) -> Any:
-    """Return a field's value with the invisible members of its maps, or the value itself if it has none.
-
-    `own` holds the parts that were in this field. `known` holds all parts, because a plugin can move a map to
-    another field or object.
-    """
-    placed: dict[Steps, Part] = {}
-    new: dict[Steps, dict[str, Any]] = {}
-    for steps, child in _maps(value, ()):
-        part = known.get(id(child))
-        if part is None:
-            new[steps] = child
-        else:
-            placed[steps] = part
-    taken = set(map(id, placed.values()))
-    unplaced = {part.steps: part for part in own if id(part) not in taken}
-    for steps in unplaced.keys() & new.keys():
-        placed[steps] = unplaced.pop(steps)
-        del new[steps]
-    if unplaced and new:
-        equal: dict[bytes, list[Part]] = {}
-        for part in unplaced.values():
-            equal.setdefault(_packed(part.visible), []).append(part)
-        for steps, child in new.items():
-            if parts := equal.get(_packed(child)):
-                placed[steps] = parts.pop(0)
-    return _merged(value, (), placed) if placed else value
-
-
-def _maps(value: Any, steps: Steps) -> Iterator[tuple[Steps, dict[str, Any]]]:
-    if type(value) is dict:
-        yield steps, value
-        for name, child in value.items():
-            yield from _maps(child, (*steps, name))
-    elif type(value) is list:
-        for index, child in enumerate(value):
-            yield from _maps(child, (*steps, (index, len(value))))
-
-
-def _packed(value: dict[str, Any]) -> bytes:
-    data: bytes = msgpack.packb(value)
-    return data
-
-
-def _merged(value: Any, steps: Steps, placed: Mapping[Steps, Part]) -> Any:
-    if type(value) is list:
-        return [_merged(child, (*steps, (index, len(value))), placed) for index, child in enumerate(value)]
-    if type(value) is not dict:
+def merged(value: Any, parts: Mapping[Steps, Part], steps: Steps = ()) -> Any:
+    """Return a value with the members of these parts, or the value itself if there are none."""
+    if not parts or not isinstance(value, list | dict):
         return value
-    merged = {name: _merged(child, (*steps, name), placed) for name, child in value.items()}
-    if steps in placed:
-        merged.update((name, child) for name, child in placed[steps].members.items() if name not in merged)
-    return merged
+    if isinstance(value, list):
+        return [merged(child, parts, (*steps, (index, len(value)))) for index, child in enumerate(value)]
+    members = {name: merged(child, parts, (*steps, name)) for name, child in dict.items(value)}
+    if steps in parts:
+        members.update((name, child) for name, child in parts[steps].members.items() if name not in members)
+    return members

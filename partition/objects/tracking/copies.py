@@ -15,11 +15,11 @@ from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Row, pack_record, replace
 from partition.objects.exact_form import PACK_ERRORS
-from partition.objects.schema.invisible import Parts
 from partition.objects.schema.kinds import Field, Kind
 from partition.objects.tracking.copied_values import CopiedValue, split_map
 from partition.objects.tracking.drafts import Draft
 from partition.objects.tracking.edits import Edit, unpack
+from partition.objects.tracking.moves import Placed
 from partition.objects.tracking.small_values import LARGE_MAP_BYTES
 from partition.objects.tracking.storing import check_fields
 
@@ -105,8 +105,8 @@ class CopyDraft:
         for name, value in unpack(copy.transients).items():
             if name in kind.transients:
                 attributes[name] = kind.fields[name].adapted(value)[0]
-        self._draft = Draft(self.live, attributes.copy(), {})
-        self.used = self._draft.used
+        self.draft = Draft(self.live, attributes.copy(), {})
+        self.used = self.draft.used
         self.live._draft = self
 
     def _large_values(self) -> dict[str, CopiedValue]:
@@ -123,23 +123,23 @@ class CopyDraft:
         """Record the first use of a list or map."""
         name = field.name
         if name not in self._large:
-            self._draft.use(field)
+            self.draft.use(field)
             return
-        value = self._draft.before[name] = self._large[name].load()
+        value = self.draft.before[name] = self._large[name].load()
         if name in self.live.__dict__:
             self.live.__dict__[name] = value
         self.used[name] = None
 
-    def check(self, known: Parts | None) -> bool:
+    def check(self, placed: Placed | None) -> bool:
         """Find and check the changes, and return whether there are any; see `Draft.check`."""
         kind = self.kind
-        draft = self._draft
+        draft = self.draft
         if self.edits is None:
             return True
         if not draft.used and self.live.__dict__ == draft.before and not draft.has_retyped(kind):
             return False
-        if draft.check(kind, known):
-            self.edits = self._edit_whole_fields(known) if known else self._edit_entries()
+        if draft.check(kind, placed):
+            self.edits = self._edit_entries()
         check_writable(kind, draft)
         if not self.edits.keys().isdisjoint(kind.public):
             kind.check_public_size(self.live)
@@ -151,12 +151,15 @@ class CopyDraft:
 
     def _edit_entries(self) -> dict[str, Edit]:
         kind = self.kind
-        draft = self._draft
+        draft = self.draft
         attributes = self.live.__dict__
         edits = {}
         size = len(self.image.data or b"")
         for name in kind.stored:
-            if name in self._large and name in self.used:
+            if draft.invisible and name in draft.invisible:
+                self._large.pop(name, None)
+                edit: Edit | None = Edit(draft.invisible[name][1])
+            elif name in self._large and name in self.used:
                 edit = self._edit_large(name)
             elif draft.updates and name in draft.updates:
                 edit = Edit(draft.updates[name].stored)
@@ -181,11 +184,3 @@ class CopyDraft:
         except PACK_ERRORS:
             check_fields(self.kind, self.live, [name])  # raises the error with its explanation
             raise
-
-    def _edit_whole_fields(self, known: Parts) -> dict[str, Edit]:
-        """Return the edits in a transaction with invisible members, which can have moved to any field."""
-        for name in self._large.keys() - self.used.keys():
-            self.use(self.kind.fields[name])
-        change = self._draft.store(self.kind, self.image, known)
-        fields = split_map(change.image.data or b"") if change else {}
-        return {name: Edit(bytes(value)) for name, value in fields.items() if value != self._stored.get(name)}

@@ -6,7 +6,7 @@ changed are not packed again. The bytes are the same as if the object were packe
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any
 
@@ -17,13 +17,14 @@ from connserver.cluster.messages import Image
 from connserver.limits import OBJECT_BYTES
 from connserver.protocol.objects import Object, copied
 from connserver.protocol.packing import map_header, reusable_packer
-from partition.objects.exact_form import exact_or_none
-from partition.objects.schema.invisible import Invisible, Parts, stored_value
+from partition.objects.schema.invisible import Invisible
 from partition.objects.schema.kinds import NAME, Kind
 from partition.objects.shared_change import SharedPart
 from partition.objects.stored_form import DamagedObject, is_whole
 from partition.objects.tracking.baselines import Attributes, Update
-from partition.objects.tracking.watched_maps import normalized, unwatched
+from partition.objects.tracking.invisible_items import InvisibleItems, pack_items
+from partition.objects.tracking.moves import Placed
+from partition.objects.tracking.watched_maps import normalized
 
 JOINED_BYTES = 1_024
 """Smaller objects are packed faster than they are joined."""
@@ -53,7 +54,7 @@ def store(
 
     `containers`: the stored forms of all its lists and maps, if the image is to be joined from them.
     """
-    data = _pack_whole(kind, live, None) if containers is None else _join(kind, live, containers)
+    data = _pack_whole(kind, live) if containers is None else _join(kind, live, containers)
     parts = None
     if not _is_migrated(kind, image):
         if data == image.data:
@@ -67,8 +68,8 @@ def _is_migrated(kind: Kind, image: Image) -> bool:
     return image.schema != kind.schema or image.kind != kind.name
 
 
-def _pack_whole(kind: Kind, live: Object, known: Parts | None) -> bytes:
-    data = kind.pack(live, known)
+def _pack_whole(kind: Kind, live: Object) -> bytes:
+    data = kind.pack(live)
     if not is_whole(data):
         raise DamagedObject(Image(live._oid, kind.name, kind.schema, data))
     return data
@@ -89,16 +90,22 @@ def _join(kind: Kind, live: Object, containers: Mapping[str, bytes]) -> bytes:
     return data
 
 
-def pack_invisible(live: Object) -> dict[str, bytes]:
-    """Return the stored forms of invisible fields and of those with invisible members, while unused."""
+def pack_invisible(live: Object, changed: Container[str]) -> dict[str, bytes]:
+    """Return the stored forms of the invisible fields, and of the unchanged ones with invisible members."""
     hidden: Invisible = live._invisible
-    if not hidden.packed:
-        values = {
-            name: stored_value(live.__dict__[name], parts, hidden.known([name]))
-            for name, parts in hidden.parts.items()
-        }
-        hidden.packed = {name: _pack(value) for name, value in (values | hidden.fields).items()}
+    for name in hidden.fields.keys() - hidden.packed.keys():
+        hidden.packed[name] = _pack(hidden.fields[name])
+    for name in hidden.parts.keys() - hidden.packed.keys():
+        if name not in changed:
+            hidden.packed[name] = _pack(hidden.stored_value(name, live.__dict__[name]))
     return hidden.packed
+
+
+def set_invisible(live: Object, name: str, items: InvisibleItems, stored: bytes) -> None:
+    """Give a field the invisible members with which it has been stored."""
+    live._invisible = (live._invisible or Invisible()).with_parts(name, items)
+    if items:
+        live._invisible.packed[name] = stored
 
 
 def _shared_parts(
@@ -112,71 +119,26 @@ def _shared_parts(
             yield SharedPart(name, _pack(before[name]), _pack(live.__dict__[name]))
 
 
-# --- objects without baselines: new ones, and those in a transaction that uses invisible members ---
-
-
-def store_new(kind: Kind, live: Object, known: Parts | None) -> Change:
+def store_new(kind: Kind, live: Object, placed: Placed | None = None) -> Change:
     """Check an object that a callback has created, and replace its lists and maps by copies."""
-    if known:
-        _unwatch(live, kind.containers)
+    attributes = live.__dict__
     check_fields(kind, live, kind.fields)
     for field in kind.constrained:
-        field.check_constraints(kind.name, live.__dict__[field.name], field.default)
+        field.check_constraints(kind.name, attributes[field.name], field.default)
     for name in kind.transients:
-        live.__dict__[name] = copied(live.__dict__[name])
-    data = _pack_whole(kind, live, known)
-    _copy_containers(kind, live, kind.containers, data)
-    return Change(Image(live._oid, kind.name, kind.schema, data), kind, live)
-
-
-def store_whole(
-    kind: Kind, live: Object, names: Collection[str], image: Image, known: Parts | None
-) -> Change | None:
-    """Check and copy the stored fields among `names`, and return the change, if any."""
-    _unwatch(live, [name for name in names if name in kind.containers])
-    check_fields(kind, live, [name for name in names if name not in kind.transients])
-    constrained = [each for each in kind.constrained if each.name in names and each.name in kind.containers]
-    if constrained:
-        former = kind.load(image).__dict__
-        for field in constrained:
-            field.check_constraints(kind.name, live.__dict__[field.name], former[field.name])
-    data = _pack_whole(kind, live, known)
-    _copy_containers(kind, live, [name for name in names if name in kind.containers], data)
-    unchanged = image.data
-    if kind.translated or _is_migrated(kind, image):
-        unchanged = kind.pack(kind.load(image))  # a migration alone is no reason to write the object
-    if data == unchanged:
-        return None
-    return Change(Image(image.oid, kind.name, kind.schema, data), kind, live)
-
-
-def _unwatch(live: Object, names: Iterable[str]) -> None:
-    """Spare these fields the copy in `check_fields`, which would part maps from their invisible members."""
-    for name in live.__dict__.keys() & names:
-        if exact_or_none(live.__dict__[name]) is None:
-            live.__dict__[name] = unwatched(live.__dict__[name])
-
-
-def _copy_containers(kind: Kind, live: Object, names: Collection[str], data: bytes) -> None:
-    """Replace these lists and maps with copies decoded from the stored form `data`."""
-    stored: dict[str, Any] = msgpack.unpackb(data) if names else {}
-    for name in names:
-        field = kind.fields[name]
-        live._baselines.pop(name, None)
-        if live._invisible is None or name not in live._invisible.parts:
-            live.__dict__[name] = field.type.from_stored(stored[name])
-        else:
-            live.__dict__[name], parts = field.adapted(stored[name])
-            live._invisible = live._invisible.with_parts(name, parts)
-
-
-def reload_containers(kind: Kind, live: Object, image: Image) -> None:
-    """Reload all stored lists and maps from the image, with their invisible members."""
-    loaded = kind.load(image)
+        attributes[name] = copied(attributes[name])
+    for name, items in (placed or {}).items():
+        kind.differs = True
+        set_invisible(live, name, *pack_items(live, kind.fields[name], items, None))
+    data = _pack_whole(kind, live)
+    stored: dict[str, Any] = msgpack.unpackb(data) if kind.containers else {}
     for name in kind.containers:
-        live._baselines.pop(name, None)
-        live.__dict__[name] = loaded.__dict__[name]
-    live._invisible = loaded._invisible
+        field = kind.fields[name]
+        if live._invisible is None or name not in live._invisible.parts:
+            attributes[name] = field.type.from_stored(stored[name])
+        else:
+            attributes[name] = field.adapted(stored[name])[0]
+    return Change(Image(live._oid, kind.name, kind.schema, data), kind, live)
 
 
 def check_fields(kind: Kind, live: Object, names: Iterable[str]) -> None:

@@ -119,23 +119,6 @@ def entries_at(value: dict[Any, Any], keys: Iterable[Any]) -> list[Any]:
     return list(map(_get_item, repeat(value), keys))
 
 
-def unwatched(value: Any) -> Any:
-    """Replace the watched maps in a value by plain ones. Unlike `normalized`, copy nothing else."""
-    if isinstance(value, WatchedMap):
-        value = value.plain()
-    children: Iterable[tuple[Any, Any]]
-    if type(value) is dict:
-        children = value.items()
-    elif type(value) is list:
-        children = enumerate(value)
-    else:
-        return value
-    for key, item in children:
-        if type(item) not in IMMUTABLE_TYPES:
-            value[key] = unwatched(item)
-    return value
-
-
 def normalized(value: Any) -> Any:
     """Return a copy of a value with the exact types that checks require, wherever nothing is lost by that.
 
