@@ -11,6 +11,7 @@ from itertools import count
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID, uuid4
 
 import msgpack
@@ -66,6 +67,15 @@ class Relic:
     notes: Any
 
 
+@dataclass
+class Pawn:
+    x: float
+    name: str
+    color: Color
+    path: list[int]
+    target: int | None = None
+
+
 SHAPES = [
     list[Unit],
     list[Relic],
@@ -94,6 +104,10 @@ SHAPES = [
     dict[str, list[list[int]]],
     dict[str, dict[str, dict[str, float]]],
     dict[str, Any],
+    list[Pawn],
+    dict[int, Pawn],
+    dict[str, Spot],
+    dict[int, dict[str, Pawn]],
 ]
 STORED = ("first", "second")
 FIELDS = (*STORED, "passing")
@@ -321,6 +335,25 @@ def test_reading_a_kept_item_stores_what_its_factory_has_made(container):
     game.run(lambda ctx, me: seen.append(me.value[7].serial))
     game.world.restart(1)
     assert [game.value[7].serial] == seen
+
+
+@pytest.mark.parametrize("container", [list, dict])
+def test_assigning_scalars_converts_no_item(container):
+    shape, value = cards(Card, container)
+    stage, decodes = Stage(game(shape)), []
+    commit(stage, lambda player: setattr(player, "first", value))
+
+    def rename(player):
+        for key in range(300):
+            player.first[key].name += "!"
+
+    commit(stage, rename)
+    with patch.object(
+        decoded_values._Items, "decode", lambda _, plains: (decodes.extend(plains), ([], []))[1]
+    ):
+        commit(stage, rename)
+        commit(stage, rename)
+    assert not decodes and "card 299!!!" in repr(stage.stored())
 
 
 def test_a_weak_reference_counts_as_held():
