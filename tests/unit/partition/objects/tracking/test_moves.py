@@ -332,3 +332,14 @@ def test_a_change_converts_few_items_even_after_a_refusal(shape, record, action)
     assert player.first
     transaction.roll_back()
     assert count_calls(partial(run, action, 7)) < size / 2
+
+
+def test_a_record_that_is_in_two_exchanged_fields_keeps_its_members_in_both():
+    def exchange(run):
+        me = run.me
+        me.second["copy"] = me.first["k1"]
+        me.first, me.second = me.second, me.first
+
+    world, (ann, bob), _ = rolled_back("map", Item, [exchange], size=60)
+    ann.call("game.run", other=bob)
+    assert stored(world, ann)["first"]["copy"]["charge"] == stored(world, ann)["second"]["k1"]["charge"] == 1
