@@ -76,6 +76,7 @@ class FieldType:
     * `schema`, `decode`: the msgspec type, and the typed decoder of a container, if there are any.
     * `levels`: how deep a value can hold something that packing does not fully capture, such as a list to
       which the plugin still has a reference.
+    * `depth`: how many levels of lists and maps every value has, not counting records and tuples.
     * `is_list`: every value is a list.
     * `values`: if every value is a map, the type of a list of its values.
     * `entry`: if every value is a map, the type of one of its values.
@@ -93,6 +94,7 @@ class FieldType:
     schema: Any = None
     decode: Decode | None = None
     levels: int = 0
+    depth: int = 0
     is_list: bool = False
     values: FieldType | None = None
     entry: FieldType | None = None
@@ -386,6 +388,7 @@ def _list_of(item: FieldType) -> FieldType:
         convert if convert_item else None,
         schema=schema,
         decode=typed_decoder(schema),
+        depth=item.depth + 1,
         is_list=True,
         **_container_options(item, adapt),
     )
@@ -438,6 +441,7 @@ def _map_of(item: FieldType, key: Type | None) -> FieldType:
         decode=typed_decoder(item.schema and GenericAlias(dict, (_OUTER_KEY, item.schema))),
         values=_list_of(item),
         entry=item,
+        depth=item.depth + 1,
         **_container_options(item, adapt),
     )
     if key is not None:

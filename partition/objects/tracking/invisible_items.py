@@ -4,14 +4,15 @@ The field's baseline covers what plugins and clients see, as for any other field
 invisible members to the items that have changed, and reuses the stored forms of the others. `moves` finds out
 which item has which members.
 
-The *items* of a field are the values of its map, the items of its list, or else its whole value.
+The *items* of a field are what its lists and maps contain, at the field's `depth`. For example, those of a
+`dict[str, list[Card]]` are the cards. A value of any other type is one item.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from itertools import compress, count
-from operator import attrgetter, ne, or_
+from itertools import chain, compress, count, islice, repeat
+from operator import add, attrgetter, itemgetter, ne, or_
 from typing import Any, Final
 
 import msgpack
@@ -40,48 +41,55 @@ class Item(Struct, eq=False):
     visible: bytes = b""
     stored: bytes = b""
     paths: dict[Steps, tuple[Any, ...]] | None = None
+    is_nested: bool = False
+    """Whether a part belongs to a map inside the item."""
+
+    def __post_init__(self) -> None:
+        self.is_nested = any(self.parts)
 
 
 NEW_ITEM: Final = Item({})
 """An item that has no parts, and is not packed yet."""
 
 
-def items_of(field: Field, value: Any) -> list[Any]:
-    """Return the items of a plain or decoded value, without recording their use. A set has none."""
-    if field.type.entry is None and not field.type.is_list:
-        return [value]
+def values_at(value: Any, depth: int) -> list[Any]:
+    """Return what a plain or decoded value has at a depth, without recording its use. A set has nothing."""
+    values = [value]
+    for _ in range(depth):
+        values = list(chain.from_iterable(map(_children, values)))
+    return values
+
+
+def _children(value: Any) -> Iterable[Any]:
     if isinstance(value, Mapping):
-        return list(dict.values(value) if isinstance(value, WatchedMap) else value.values())
-    return list(value) if isinstance(value, list | tuple) else []
+        return dict.values(value) if isinstance(value, WatchedMap) else value.values()
+    return value if isinstance(value, list | tuple) else ()
 
 
-def locations_of(field: Field, plain: Any) -> list[Any]:
-    """Return the first step to each item of a plain value, or None for a whole value."""
-    if field.type.entry is not None:
-        return list(plain) if isinstance(plain, dict) else []
-    if field.type.is_list:
-        return list(enumerate([len(plain)] * len(plain))) if isinstance(plain, list) else []
-    return [None]
-
-
-def absolute(location: Any, steps: Steps) -> Steps:
-    """Return the steps from a field's value, given those from the item at a location."""
-    return steps if location is None else (location, *steps)
+def locations_at(plain: Any, depth: int) -> list[Steps]:
+    """Return the locations of `values_at` in a plain value."""
+    locations: list[Steps] = [()]
+    for level in range(depth):
+        parents, locations = locations, []
+        for parent, value in zip(parents, values_at(plain, level), strict=True):
+            if isinstance(value, Mapping | list | tuple):
+                steps = value if isinstance(value, Mapping) else zip(range(len(value)), repeat(len(value)))
+                locations += map(add, repeat(parent), zip(steps)) if parent else zip(steps)
+    return locations
 
 
 class InvisibleItems:
     """The committed items of a field, with their `locations`. Iterating yields all their parts."""
 
-    def __init__(self, locations: list[Any], items: list[Item]) -> None:
+    def __init__(self, locations: list[Steps], items: list[Item]) -> None:
         self.locations = locations
         self.items = items
-        self.nested = list(compress(count(), map(any, map(attrgetter("parts"), items))))
-        """The positions of the items with a part below their outermost map."""
+        self.nested = list(compress(count(), map(attrgetter("is_nested"), items)))
 
     def __iter__(self) -> Iterator[Part]:
         for location, item in zip(self.locations, self.items, strict=True):
             for steps, part in item.parts.items():
-                yield replace(part, steps=absolute(location, steps))
+                yield replace(part, steps=location + steps)
 
     def __bool__(self) -> bool:
         return any(map(attrgetter("parts"), self.items))
@@ -89,13 +97,14 @@ class InvisibleItems:
 
 def grouped(field: Field, plain: Any, parts: Iterable[Part]) -> InvisibleItems:
     """Return the items of a plain value that has these parts."""
-    locations = locations_of(field, plain)
-    items: dict[Any, Item] = {}
+    depth = field.type.depth
+    by_item: dict[Steps, dict[Steps, Part]] = {}
     for part in parts:
-        location, steps = (None, part.steps) if locations == [None] else (part.steps[0], part.steps[1:])
         # A reference to the live map would make it look as if a plugin held it.
-        items.setdefault(location, Item({})).parts[steps] = replace(part, visible=part.visible.copy())
-    return InvisibleItems(locations, [items.get(location, NEW_ITEM) for location in locations])
+        detached = replace(part, visible=part.visible.copy())
+        by_item.setdefault(part.steps[:depth], {})[part.steps[depth:]] = detached
+    locations = locations_at(plain, depth)
+    return InvisibleItems(locations, [Item(by_item.get(location, {})) for location in locations])
 
 
 def pack_items(
@@ -109,36 +118,56 @@ def pack_items(
     value is replaced.
     """
     plain = live.__dict__[field.name]
-    values = items_of(field, plain)
-    locations = locations_of(field, plain)
-    is_map = field.type.entry is not None
-    if changed_keys is None:
+    depth = field.type.depth
+    values = values_at(plain, depth)
+    locations = locations_at(plain, depth)
+    are_changed: Iterable[bool]
+    if changed_keys is None or depth > 1:
         are_changed = map(ne, _pack_each(values), map(attrgetter("visible"), items))
     else:
-        are_changed = map(changed_keys.__contains__, locations)
-    if is_map:
-        are_changed = map(or_, are_changed, map(ne, locations, map(attrgetter("key"), items)))
+        are_changed = map(changed_keys.__contains__, plain)
+    if locations and _key(locations[0]) is not None:
+        have_moved = map(ne, map(itemgetter(-1), locations), map(attrgetter("key"), items))
+        are_changed = map(or_, are_changed, have_moved)
     items = items.copy()
     is_revealed = False
     for at in list(compress(count(), are_changed)):
-        items[at] = _packed_item(field, locations[at] if is_map else None, values[at], items[at])
+        items[at] = _packed_item(field, locations[at], values[at], items[at].parts)
         is_revealed |= items[at].visible != _pack(values[at])
-    stored = b"".join(map(attrgetter("stored"), items))
-    if is_map or field.type.is_list:
-        stored = (map_header if is_map else array_header)(len(items)) + stored
+    stored = _joined(plain, depth, map(attrgetter("stored"), items))
     if is_revealed:
         live.__dict__[field.name] = field.adapted(msgpack.unpackb(stored))[0]
     return InvisibleItems(locations, items), stored
 
 
-def _packed_item(field: Field, key: str | None, value: Any, item: Item) -> Item:
+def _key(location: Steps) -> str | None:
+    return location[-1] if location and isinstance(location[-1], str) else None
+
+
+def _packed_item(field: Field, location: Steps, value: Any, parts: dict[Steps, Part]) -> Item:
     """Pack an item with its parts. Its new parts and visible form are those that a restart would give it."""
-    stored = visible = _pack(merged(value, item.parts))
-    parts = {}
-    if item.parts:
-        value = msgpack.unpackb(stored)
-        is_whole = key is None and not field.type.is_list
-        plain, found = field.adapted(value if is_whole else [value] if key is None else {key: value})
-        parts = {part.steps if is_whole else part.steps[1:]: part for part in found}
-        visible = _pack(items_of(field, plain)[0])
+    stored = visible = _pack(merged(value, parts))
+    if parts:
+        alone = msgpack.unpackb(stored)
+        for step in reversed(location):
+            alone = {step: alone} if isinstance(step, str) else [alone]
+        plain, found = field.adapted(alone)
+        parts = {part.steps[len(location) :]: part for part in found}
+        visible = _pack(values_at(plain, len(location))[0])
+    key = _key(location)
     return Item(parts, key, visible, stored if key is None else _pack(key) + stored)
+
+
+def _joined(plain: Any, depth: int, stored: Iterator[bytes]) -> bytes:
+    """Return the stored form of a value, and consume those of its items."""
+    if depth == 0:
+        return next(stored)
+    is_map = isinstance(plain, dict)
+    children: Iterable[bytes]
+    if depth == 1:
+        children = islice(stored, len(plain))
+    else:
+        children = [_joined(child, depth - 1, stored) for child in _children(plain)]
+        if is_map:
+            children = map(add, _pack_each(plain), children)
+    return b"".join([(map_header if is_map else array_header)(len(plain)), *children])

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, compress, count, repeat
-from operator import attrgetter, is_
+from operator import attrgetter, gt, is_, itemgetter
 from sys import getrefcount
 from typing import Any, TypeAlias
 
@@ -30,10 +30,9 @@ from partition.objects.tracking.invisible_items import (
     NEW_ITEM,
     InvisibleItems,
     Item,
-    absolute,
     grouped,
-    items_of,
-    locations_of,
+    locations_at,
+    values_at,
 )
 from partition.objects.tracking.ownership import owns_field
 from partition.objects.tracking.watched_maps import WatchedMap
@@ -63,16 +62,19 @@ class Origins:
         """After `settle`, one for each present item: the committed one if it is undisturbed."""
         self.loose: list[tuple[Steps, Any, Part]] = []
         """After `settle`, the parts of the disturbed items, each with its former location and its record."""
-        self._field = field
-        self._values = items_of(field, value)
+        depth = self._depth = field.type.depth
+        self._values = values_at(value, depth)
+        self._containers = [each for level in range(1, depth) for each in values_at(value, level)]
+        self._references = list(map(getrefcount, self._containers))
+        """Baselines refer to some of the lists and maps between the value and its items."""
         self._keys: list[Any] = []
         self._used: set[Any] | None = None
-        if isinstance(value, WatchedMap):
+        if isinstance(value, WatchedMap) and depth == 1:
             self._keys = list(value)
             self._used = value.used
         if len(self._values) != len(committed.items):
             self._values = [None] * len(committed.items)
-        plains = items_of(field, plain) if committed.nested else []
+        plains = values_at(plain, depth) if committed.nested else []
         self._nested = {at: self._find_records(at, plains[at]) for at in committed.nested}
 
     def _find_records(self, at: int, plain: Any) -> dict[Steps, Any]:
@@ -91,13 +93,13 @@ class Origins:
         for at in positions:
             records = self._nested.get(at) or {(): self._values[at]}
             for steps, part in self.committed.items[at].parts.items():
-                yield absolute(self.committed.locations[at], steps), records.get(steps), part
+                yield self.committed.locations[at] + steps, records.get(steps), part
 
     def settle(self, value: Any, *, is_owned: bool) -> None:
         """Find the disturbed items, and release the others. `is_owned`: only the object has the value."""
         former, items = self._values, self.committed.items
         suspects: Iterable[int]
-        if not is_owned:
+        if not is_owned or any(map(gt, map(getrefcount, self._containers), self._references)):
             suspects = range(len(former))
         elif isinstance(value, WatchedMap) and value.used is self._used and not value.is_exposed:
             suspects = compress(count(), map(value.used.__contains__, self._keys))
@@ -105,7 +107,7 @@ class Origins:
             are_shared = map((OWNED + 1).__lt__, map(getrefcount, former))  # `former` refers to them too
             suspects = chain(compress(count(), are_shared), self._nested)
         disturbed = {at for at in suspects if items[at].parts}
-        present = items_of(self._field, value)
+        present = values_at(value, self._depth)
         carried = items.copy()
         for at in disturbed:
             carried[at] = NEW_ITEM
@@ -116,7 +118,7 @@ class Origins:
             carried = list(map([*carried, NEW_ITEM].__getitem__, sources))  # -1 selects the last one
         self.carried = carried
         self.loose = list(self.parts(sorted(disturbed)))
-        self._values, self._nested = [], {}
+        self._values, self._containers, self._nested = [], [], {}
 
 
 def note_origins(live: Object, field: Field, value: Any) -> None:
@@ -198,7 +200,8 @@ def _place(
 ) -> list[Item]:
     """Return the present items of a field, with the parts that they have now."""
     plain = live.__dict__.get(field.name)
-    locations = locations_of(field, plain)
+    depth = field.type.depth
+    locations = locations_at(plain, depth)
     items = origins.carried if origins else None
     if items is None or len(items) != len(locations):
         items = [NEW_ITEM] * len(locations)
@@ -206,22 +209,22 @@ def _place(
     if not (known or loose):
         return items
     decoded = live._decoded.get(field.name) if field.codec else None
-    plains = items_of(field, plain)
-    values = plains if decoded is None else items_of(field, decoded.value)
+    plains = values_at(plain, depth)
+    values = plains if decoded is None else values_at(decoded.value, depth)
     if len(values) != len(plains):
         values = [None] * len(plains)
     positions: Iterable[int] = range(len(plains))
     is_recorded = field.type.entry is not None and (decoded is None or decoded.can_be_kept)
     if is_recorded and plain is before[field.name] and isinstance(plain, WatchedMap) and not plain.is_exposed:
         keys = plain.used | {location[0] for location, _, _ in loose}
-        positions = compress(count(), map(keys.__contains__, locations))
+        positions = compress(count(), map(keys.__contains__, map(itemgetter(0), locations)))
     maps: dict[Steps, Any] = {}
     in_items: dict[Steps, tuple[int, Steps]] = {}
     parts: dict[Steps, Part] = {}
     for at in positions:
         for steps, _, record, visible in _maps(values[at], plains[at]):
             if items[at] is NEW_ITEM or (steps and steps not in items[at].parts):
-                location = absolute(locations[at], steps)
+                location = locations[at] + steps
                 maps[location] = visible
                 in_items[location] = at, steps
                 if id(record) in known:

@@ -162,7 +162,7 @@ def test_units_that_stand_still_cause_no_snapshot():
     handlers.append(stand)
     for _ in range(3):
         ann.call("arena.run", room=room)
-        assert not any(group.dispatcher.store.unsaved_transients for group in world._cluster.groups.values())
+        assert not any(group.dispatcher.store.unsaved_transients for group in world._cluster.groups)
 
 
 def test_a_reference_in_a_text_member_is_a_string_in_the_next_handler():

@@ -284,9 +284,9 @@ def test_a_member_becomes_visible_in_a_field_that_declares_it(size):
     world, (ann, bob), _ = rolled_back("list", Row, handlers, loot=list[Charged])
     world.put(ann, notes=charged(size))
     ann.call("game.run", other=bob)
-    handlers.append(lambda run: run.me.notes[-1])
+    handlers.append(lambda run: [run.me.notes[-1]])
     ring = {"name": "ring", "count": 0, "charge": 1}
-    assert ann.call("game.run", other=bob)["result"] == ring == ann.shared()["notes"][-1]
+    assert ann.call("game.run", other=bob)["result"] == [ring] == ann.shared()["notes"][-1:]
     assert stored(world, ann)["notes"] == [*charged(size), ring]
     world.check()
 
@@ -301,6 +301,16 @@ def test_a_whole_field_takes_its_members_along(record):
     assert stored(world, ann)["second"] == stored(world, ann)["first"] == models[0].first
 
 
+@pytest.mark.parametrize("record", [Row, Item])
+def test_an_inner_list_takes_its_members_along(record):
+    def share(run):
+        run.me.second["k0"] = run.me.first["k1"]
+
+    world, (ann, bob), models = rolled_back("lists", record, [share], size=60)
+    ann.call("game.run", other=bob)
+    assert stored(world, ann)["second"]["k0"] == models[0].first["k1"]
+
+
 def test_a_deleted_record_does_not_give_its_members_to_one_that_was_not_used():
     world = TestWorld([game("list", Charged)])
     ann, bob = world.login("ann"), world.login("bob")
@@ -313,18 +323,21 @@ def test_a_deleted_record_does_not_give_its_members_to_one_that_was_not_used():
 @pytest.mark.parametrize("record", [Row, Item])
 @pytest.mark.parametrize(
     ("shape", "action"),
-    [*(("map", each) for each in ("change", "swap", "move", "delete", "add", "scan")), ("list", "change")],
+    [
+        *(("map", each) for each in ("change", "swap", "move", "delete", "add", "scan")),
+        *((each, "change") for each in ("list", "lists", "maps")),
+    ],
 )
 def test_a_change_converts_few_items_even_after_a_refusal(shape, record, action):
     size = 2_000
     stage = Stage(game(shape, Charged))
     commit(stage, lambda player: setattr(player, "first", SHAPES[shape][1](charged(size))))
     stage = Stage(game(shape, record), store=stage.store)
-    steps = [(n, 0) if shape == "list" else f"k{n}" for n in range(size)]
+    paths = [path for path, _ in places(SHAPES[shape][1](charged(size)))]
 
     def run(action, number):
-        places = (0, "first", steps[number]), (0, "first", steps[-number])
-        commit(stage, lambda player: act([player], record, action, *places, size + number))
+        source, target = (0, "first", *paths[number]), (0, "first", *paths[-number])
+        commit(stage, lambda player: act([player], record, action, source, target, size + number))
 
     for number, each in enumerate(["change", action, action], 1):
         run(each, number)
