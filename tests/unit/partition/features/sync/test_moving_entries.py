@@ -143,28 +143,6 @@ def test_handlers_clients_and_restarts_agree_with_plain_python(record, fast, ste
                 assert typed(newcomer.shared(newcomer.join("arena"))["units"]) == expected
 
 
-def filled(handlers):
-    world = TestWorld([arena(Unit, handlers)])
-    ann = world.login("ann")
-    room = ann.join("arena")
-    handlers.append(lambda units: units.update((f"u{number}", new(Unit)) for number in range(100)))
-    ann.call("arena.run", room=room)
-    world.advance(1)
-    return world, ann, room
-
-
-def test_units_that_stand_still_cause_no_snapshot():
-    def stand(units):
-        for unit in units.values():
-            unit.x += 0.0
-
-    world, ann, room = filled(handlers := [])
-    handlers.append(stand)
-    for _ in range(3):
-        ann.call("arena.run", room=room)
-        assert not any(group.dispatcher.store.unsaved_transients for group in world._cluster.groups)
-
-
 def test_a_reference_in_a_text_member_is_a_string_in_the_next_handler():
     world = TestWorld([arena(Unit, handlers := [], fast=False)])
     ann, seen = world.login("ann"), []

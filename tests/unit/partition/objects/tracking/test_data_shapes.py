@@ -356,6 +356,20 @@ def test_assigning_scalars_converts_no_item(container):
     assert not decodes and "card 299!!!" in repr(stage.stored())
 
 
+def test_assigning_equal_scalars_is_no_change():
+    def stand(player):
+        for spot in player.passing.values():
+            spot.x += 0.0
+
+    stage = Stage(game(dict[int, Spot]))
+    commit(stage, lambda player: setattr(player, "passing", {number: Spot(0.5) for number in range(100)}))
+    for _ in range(2):
+        transaction, player = begin(stage)
+        transaction.refuse_changes("read-only")
+        stand(player)
+        assert not transaction.finish()
+
+
 def test_a_weak_reference_counts_as_held():
     game, held = OneField(*cards(Card, dict)), []
     game.run(lambda ctx, me: held.append(weakref.ref(me.value[3])))

@@ -311,6 +311,21 @@ def test_an_inner_list_takes_its_members_along(record):
     assert stored(world, ann)["second"]["k0"] == models[0].first["k1"]
 
 
+@pytest.mark.parametrize("record", [Row, Item])
+@pytest.mark.parametrize("shape", ["map", "boxes"])
+def test_records_that_look_alike_change_places_during_a_scan(shape, record):
+    def swap(run):
+        boxes = dict(run.me.first.items())
+        if shape == "map":
+            run.me.first["k1"], run.me.first["k2"] = boxes["k2"], boxes["k1"]
+        else:
+            boxes["k1"]["content"], boxes["k2"]["content"] = boxes["k2"]["content"], boxes["k1"]["content"]
+
+    world, (ann, bob), _ = rolled_back(shape, record, [swap], size=60)
+    ann.call("game.run", other=bob)
+    assert [each.get("charge") for _, each in places(stored(world, ann)["first"])][:3] == [None, 2, 1]
+
+
 def test_a_deleted_record_does_not_give_its_members_to_one_that_was_not_used():
     world = TestWorld([game("list", Charged)])
     ann, bob = world.login("ann"), world.login("bob")
