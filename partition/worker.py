@@ -122,7 +122,7 @@ class Worker:
         self._group = options.group
         self._dispatcher: ref[Dispatcher] | None = None
         """A weak reference, so that the objects are released when the grant ends."""
-        self._memory = WorkerMemory(memory)
+        self._memory = WorkerMemory(loop, lambda: self._state.backup, memory)
         self._boot = secrets.randbits(63)
         self._context = open_context(loop, options.config.cluster_secret_file)
         self._role = Role(
@@ -172,7 +172,7 @@ class Worker:
 
     def guard_load(self) -> None:
         """Exit with an explanation if the group turns out not to fit into memory. Call it before `start`."""
-        self._memory.guard_load(self._loop, self._lifeline, self._access, self._group)
+        self._memory.guard_load(self._lifeline, self._access, self._group)
 
     def start(self) -> None:
         """Listen, and connect to the gossip process."""
@@ -613,7 +613,7 @@ class Worker:
         self._state.reclaimer.check_growth()
         if not self._stopping:  # a stopped primary's objects can have uncommitted changes
             self._state.protect(self._role)
-        self._memory.update(self._state.backup, is_primary=self._active is not None)
+        self._memory.update(is_primary=self._active is not None)
         if self._active is not None:
             self._active.workload.sample()
         plugins = self._plugins.describe_plugins()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import mmap
 import os
+import re
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -28,6 +29,7 @@ __all__ = [
     "batch_scheduling_policy",
     "first_oom_victim",
     "free_heap",
+    "free_pools",
     "free_swap",
     "limit_library_threads",
     "limit_malloc_arenas",
@@ -216,6 +218,29 @@ def free_heap() -> int:
     """The freed bytes that malloc has kept; 0 before glibc 2.33. It visits each free block."""
     mallinfo = _mallinfo()
     return int(mallinfo().fordblks) if mallinfo else 0
+
+
+def free_pools() -> int:
+    """The bytes of the empty pools in Python's allocator for small objects; 0 if that is unknown.
+
+    One surviving object keeps its whole arena of 1 MiB allocated, so this memory is rarely returned to the
+    system. Only objects of up to 512 bytes can reuse it. The function visits each pool.
+    """
+    import ctypes
+
+    # `sys._debugmallocstats` prints the same report, but only to standard error.
+    print_report = getattr(ctypes.pythonapi, "_PyObject_DebugMallocStats", None) if LINUX else None
+    if print_report is None:
+        return 0
+    report = ctypes.create_string_buffer(16 << 10)
+    libc().fmemopen.restype = ctypes.c_void_p
+    stream = ctypes.c_void_p(libc().fmemopen(report, ctypes.c_size_t(len(report)), b"w"))
+    if not stream:
+        return 0
+    print_report(stream)
+    libc().fclose(stream)
+    pools = re.search(rb"(\d+) unused pools \* (\d+) bytes", report.value)
+    return int(pools[1]) * int(pools[2]) if pools else 0
 
 
 def trim_heap() -> None:

@@ -7,9 +7,10 @@ from a *snapshot*; see `partition.kernel.transients`. System objects (kinds `cs.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
+from sys import getrefcount
 from typing import Any, Protocol
 
 from connserver.cluster.messages import Image
@@ -54,6 +55,10 @@ class LiveObjects:
         """The live objects that have not been used since `mark_idle`."""
         self._kept_idle: dict[int, int] = {}
         """The stored sizes of the large idle objects that stay live, least recently used first."""
+        self._evicted: set[int] = set()
+        """The objects that `drop_live` has dropped. Those that are live again are evidently in use."""
+        self.on_load: Callable[[int], None] | None = None
+        """Called with the stored size of each object that becomes live."""
         self._kinds = Kinds()
         self._failed_loads: dict[str, Image] = {}
         """By kind, the latest image that these kinds could not load."""
@@ -166,6 +171,7 @@ class LiveObjects:
     def mark_idle(self) -> None:
         """Count all live objects and partitions as idle until they are next used."""
         self._idle = set(self._live)
+        self._evicted &= self._idle
         self._images.mark_idle()
 
     def drop_idle(self, count: int) -> bool:
@@ -189,7 +195,8 @@ class LiveObjects:
             oid = self._idle.pop()
             if oid not in self._live or not self._can_drop(oid):
                 continue
-            if (size := self._images.unpacked_size(oid)) > IDLE_OBJECT_BYTES:
+            size = self._images.unpacked_size(oid)
+            if size > IDLE_OBJECT_BYTES and oid not in self._evicted:
                 self._kept_idle[oid] = size
             else:
                 del self._live[oid]
@@ -197,11 +204,18 @@ class LiveObjects:
             self._live = dict(self._live)  # a dictionary never shrinks by itself
         return bool(self._idle or self._kept_idle)
 
-    def drop_live(self) -> None:
-        """Drop all live objects that can be loaded again. Must not be called during a callback."""
+    def drop_live(self, *, keep_reloaded: bool = False) -> None:
+        """Drop the live objects that can be loaded again and that nothing holds, such as a transaction.
+
+        `keep_reloaded` prevents thrashing: it spares the objects that were used again after an earlier call.
+        """
         self._retired.clear()
-        for oid in list(filter(self._can_drop, self._live)):
-            del self._live[oid]
+        for oid in list(self._live):
+            is_held = getrefcount(self._live[oid]) > 2  # the dictionary and the argument
+            is_spared = keep_reloaded and oid in self._evicted
+            if not is_held and not is_spared and self._can_drop(oid):
+                del self._live[oid]
+                self._evicted.add(oid)
 
     def _can_drop(self, oid: int) -> bool:
         """Whether a live object can be loaded again as it is."""
@@ -395,6 +409,8 @@ class LiveObjects:
         self._live[image.oid] = live
         if kind.plugin:
             self._unread_transients.pop(image.oid, None)
+        if self.on_load is not None:
+            self.on_load(len(image.data or b""))
         return live
 
     def already_live(self, oid: int) -> Object | None:

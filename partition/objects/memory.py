@@ -9,6 +9,7 @@ that each stage leaves room for the next:
 4. small changes, small messages and logins, in the *overdraft* that the process has beyond its limit.
 
 Reads, deletions and changes that add nothing continue, and the rest of the overdraft lets a worker restart.
+Before anything is refused, the worker frees what it can load again.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ MEASURE_SHARE = 64
 """Memory is measured again when the store has changed by the reserve divided by this."""
 SMALL_BYTES = 256
 """A call that adds no record and at most this much is ordinary play, which a full group keeps serving."""
+LIVE_FACTOR = 30
+"""A live object takes up to this many times its stored size, with its baselines and decoded values."""
 RECORD_BYTES = 256
 """The memory of a new object, timer or job besides its data."""
 MIN_SESSIONS = 500
@@ -57,6 +60,8 @@ class MemoryLimit:
 
     def __init__(self, limit: int, used: Callable[[], int], what: str) -> None:
         self.limit = limit
+        self.free_idle: Callable[[], None] = lambda: None
+        """Frees what can be loaded again. It may be called while a transaction commits."""
         self._reserve = limit // MEMORY_RESERVE_SHARE
         self._overdraft = overdraft(limit)
         self._reuse_limit = limit + self._overdraft // 8
@@ -68,7 +73,7 @@ class MemoryLimit:
         """The estimated memory of the changes since the last measurement."""
         self._has_refused = False
         self._freed_at = 0
-        """The memory in use when data was last dropped. The process keeps it, and reuses it for objects."""
+        """The least memory in use since `free_idle` last ran; 0 before its first run."""
         self._largest = 0
         """The peak total size of all images near the limit. That much memory remains available to them."""
         self._most_sessions = MIN_SESSIONS
@@ -78,9 +83,10 @@ class MemoryLimit:
     def measure(self) -> int:
         """Measure and return the memory in use."""
         self._used, self._changed = self._measure(), 0
+        self._freed_at = min(self._freed_at, self._used)
         if not self.is_near:
             self._has_refused = False
-            self._freed_at = self._largest = 0
+            self._largest = 0
         return self._used
 
     @property
@@ -101,14 +107,14 @@ class MemoryLimit:
 
     def is_nearly_exhausted(self) -> bool:
         """Measure, and return whether half of the reserve is gone, so that optional work must stop."""
-        return self.limit - self.measure() < self._reserve // 2
+        return self.limit - self.make_room() < self._reserve // 2
 
     def spare(self) -> int:
         """Measure, and return how much new plugin code may use: all but half of the reserve.
 
         A full worker offers part of its overdraft, because the new version may be what frees memory.
         """
-        rest = self.limit - self.measure()
+        rest = self.limit - self.make_room()
         return max(rest - self._reserve // 2, (rest + self._overdraft // 2) // 4, 0)
 
     @property
@@ -116,11 +122,27 @@ class MemoryLimit:
         """Whether less than twice the reserve is left."""
         return self._used > self.limit - 2 * self._reserve
 
-    def must_free(self) -> bool:
-        """Whether to drop data that can be reloaded. True once, and again only after memory use has grown."""
-        if not self.is_reached or self._used <= self._freed_at + self._reserve // 8:
+    def make_room(self) -> int:
+        """Like `measure`, but first free idle memory if the limit is reached."""
+        self.measure()
+        if self.is_reached:
+            self._free()
+        return self._used
+
+    def _free(self) -> None:
+        """Call `free_idle`, unless memory use has hardly grown since the last call."""
+        # An overdrawn worker drops even the objects in use, so loading those again must not count as growth.
+        step = self._reserve // (2 if self.is_overdrawn else 8)
+        if self._used > self._freed_at + step:
+            self.free_idle()
+            self._freed_at = self.measure()
+
+    def add_loaded(self, size: int) -> bool:
+        """Count an object of this stored size that has become live. Returns whether to call `make_room`."""
+        self._changed += LIVE_FACTOR * size
+        if self._changed <= max(self.limit - self._reserve - self._used, self._reserve // 8):
             return False
-        self._freed_at = self._used
+        self._changed = 0  # one measurement will do for all objects of this event
         return True
 
     def has_room(self, stored: int) -> bool:
@@ -132,6 +154,8 @@ class MemoryLimit:
         if abs(stored - self._measured_at) > self._reserve // MEASURE_SHARE:
             self._measured_at = stored
             self.measure()
+        if self.limit - self._used <= self._reserve:
+            self._free()
         return self._has_freed(stored) or self.limit - self._used > self._reserve
 
     @property
@@ -173,6 +197,9 @@ class MemoryLimit:
             return
         if self._changed > self._reserve // MEASURE_SHARE:
             self.measure()
+        if self._fits(demand, needed, self._largest - stored, begun):
+            return
+        self._free()
         if not self._fits(demand, needed, self._largest - stored, begun):
             if demand.records and demand.written < RECORD_BYTES * demand.records:
                 raise self.refusal("new objects, timers or jobs")

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from math import inf
 
 from connserver import system
+from connserver.limits import MEMORY_RESERVE_SHARE
 from connserver.protocol.introspection import clear_typing_caches
 from connserver.runtime.memory_needs import overdraft
 from partition.objects.memory import MemoryLimit
@@ -21,7 +22,7 @@ MALLOC_ARENAS = 8
 EXECUTOR_THREADS = 6
 _SPARE_BYTES = 100_000
 HEAP_CHECK_SHARE = 0.02
-"""The part of the time that may go into measuring the free heap, which is slow if it is fragmented."""
+"""The part of the time that may go into measuring the free heap, and into collections near the limit."""
 TRIM_BYTES = 8 << 20
 """The heap is trimmed when its free part has grown by more than this since the last trim."""
 FREE_DELAY_S = 3.0
@@ -50,6 +51,9 @@ class ProcessMemory:
 
     The heap rarely shrinks after a deletion. Near the limit, its free pages are therefore returned to the
     system and not counted. Otherwise a full worker would stay full until it restarts.
+
+    Python's empty pools cannot be returned, but the next objects reuse them. They are not counted either, up
+    to half of the overdraft: they stay resident, so large values would need memory in addition to them.
     """
 
     def __init__(self, mebibytes: int, what: str) -> None:
@@ -57,22 +61,26 @@ class ProcessMemory:
         """None without a limit."""
         self._spare = bytearray(_SPARE_BYTES)
         """Freed by `remove_limit`, because even lifting the limit needs memory."""
+        self._limit = mebibytes << 20
         self._ceiling = 0
         """The limit plus its overdraft, in bytes, as far as the system grants it; 0 without a limit."""
         self._returned = 0
         """The bytes of heap that the system has got back, but that `system.used_memory` still counts."""
         self._free_after_trim = 0
         """The smallest free heap since the last trim, in bytes; 0 before a trim, and far from the limit."""
+        self._reusable = 0
+        """The bytes of Python's empty pools that are not counted."""
+        self._collect_at = 0.0
+        """The monotonic time from which `collect` may run the garbage collector again."""
         self._check_at = 0.0
         """The monotonic time from which the free heap may be measured again."""
         self._demoted_at = inf
         """The monotonic time of the demotion; infinity if no former primary's state awaits collection."""
-        if wanted := mebibytes << 20:
+        if wanted := self._limit:
             allowed = self._ceiling = system.set_memory_limit(wanted + overdraft(wanted))
-            limit = wanted
             if allowed != wanted + overdraft(wanted):  # the system allows this process less
-                limit = allowed - overdraft(allowed)
-            self.admission = MemoryLimit(limit, self._measure, what)
+                self._limit = allowed - overdraft(allowed)
+            self.admission = MemoryLimit(self._limit, self._measure, what)
 
     def _measure(self) -> int:
         """Return the bytes that count against the limit. Near the limit, this may also trim the heap."""
@@ -80,10 +88,11 @@ class ProcessMemory:
         now = time.monotonic()
         is_far_from_limit = used < self._ceiling // 2
         if is_far_from_limit:
-            self._returned = self._free_after_trim = 0
+            self._returned = self._free_after_trim = self._reusable = 0
         elif now >= self._check_at:
             cpu_before_s = time.thread_time()
             free = system.free_heap()
+            self._reusable = self._reusable_pools(used)
             check_cost_s = time.thread_time() - cpu_before_s
             self._check_at = now + check_cost_s / HEAP_CHECK_SHARE
             # If the free heap has shrunk, trimmed pages may be in use again.
@@ -97,7 +106,19 @@ class ProcessMemory:
             if self._free_after_trim:
                 not_resident = max(used - system.resident_memory(), 0)
                 self._returned = min(self._free_after_trim, not_resident)
-        return used - self._returned
+        return used - self._returned - self._reusable
+
+    def _reusable_pools(self, used: int) -> int:
+        is_near_limit = used > self._limit - 2 * self._limit // MEMORY_RESERVE_SHARE
+        return min(system.free_pools(), overdraft(self._limit) // 2) if is_near_limit else 0
+
+    def collect(self) -> None:
+        """Free the cycles in dropped objects, and have the next measurement find all free memory."""
+        self._check_at = 0.0
+        if time.monotonic() >= self._collect_at:
+            cpu_before_s = time.thread_time()
+            gc.collect()
+            self._collect_at = time.monotonic() + (time.thread_time() - cpu_before_s) / HEAP_CHECK_SHARE
 
     def update_limit(self) -> None:
         """Have the kernel allow for the free heap too, as of the last measurement."""

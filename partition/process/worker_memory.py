@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from connserver.runtime.process import Lifeline
 from connserver.storage.ownership import ArchiveAccess
@@ -12,19 +13,41 @@ from partition.serving.backup import Backup
 
 
 class WorkerMemory:
-    """`process` is None in tests, where workers share a process. `admission` is None without a limit."""
+    """`process` is None in tests, where workers share a process. `admission` is None without a limit.
 
-    def __init__(self, process: ProcessMemory | None) -> None:
+    `backup()` returns the group's state, or None while it is being loaded.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        backup: Callable[[], Backup | None],
+        process: ProcessMemory | None,
+    ) -> None:
         self.admission = process.admission if process else None
+        self._loop = loop
+        self._backup = backup
         self._process = process
         self._load_guard: LoadGuard | None = None
+        if self.admission is not None:
+            self.admission.free_idle = self._free_idle
 
-    def guard_load(
-        self, loop: asyncio.AbstractEventLoop, lifeline: Lifeline, access: ArchiveAccess, group: int
-    ) -> None:
+    def _free_idle(self) -> None:
+        assert self.admission is not None and self._process is not None
+        if (backup := self._backup()) is not None:
+            backup.store.drop_live(keep_reloaded=not self.admission.is_overdrawn)
+            self._process.collect()
+
+    def _on_load(self, size: int) -> None:
+        """Reads are never refused, and can fill the worker with live objects before the next `update`."""
+        assert self.admission is not None
+        if self.admission.add_loaded(size):
+            self._loop.call_soon(self.admission.make_room)  # not within the handler's time limit
+
+    def guard_load(self, lifeline: Lifeline, access: ArchiveAccess, group: int) -> None:
         """Run a `LoadGuard` until `on_caught_up`."""
         limit = self.admission.limit if self.admission else 0
-        self._load_guard = LoadGuard(loop, lifeline, access, group, limit)
+        self._load_guard = LoadGuard(self._loop, lifeline, access, group, limit)
 
     def on_caught_up(self) -> None:
         """Note that the worker has applied all committed entries."""
@@ -43,13 +66,12 @@ class WorkerMemory:
         if self._process is not None:
             self._process.on_demoted()
 
-    def update(self, backup: Backup | None, *, is_primary: bool) -> None:
-        """Call this about once a second. `backup` is the group's state, or None while that is loading."""
+    def update(self, *, is_primary: bool) -> None:
+        """Call this about once a second."""
         if self.admission is not None:
-            self.admission.measure()
-            must_free = self.admission.must_free()
-            if must_free and backup is not None:
-                backup.store.drop_live()
+            self.admission.make_room()
+            if (backup := self._backup()) is not None:
+                backup.store.on_load = self._on_load
         if self._process is None:
             return
         if self._load_guard is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -116,11 +117,45 @@ def test_memory_freed_by_deletions_can_be_reused(used: int) -> None:
 
 def test_memory_is_freed_once_until_more_is_used() -> None:
     machine = Machine()
-    memory = machine.memory
-    assert not memory.must_free()
-    for used, expected in ((230, True), (230, False), (231, False), (240, True)):
-        machine.use(used)
-        assert memory.must_free() is expected
+    freed_at = []
+    machine.memory.free_idle = lambda: freed_at.append(machine.used // MIB)
+    for used in (220, 230, 230, 231, 240, 226, 232, 275, 285, 292):
+        machine.used = used * MIB
+        machine.memory.make_room()
+    assert freed_at == [230, 240, 232, 275, 292]
+
+
+@pytest.mark.parametrize(
+    "is_admitted",
+    [
+        lambda memory: fits(memory, MIB),
+        lambda memory: memory.has_room(0),
+        lambda memory: not memory.is_nearly_exhausted(),
+        lambda memory: memory.spare() > 100 * MIB,
+    ],
+    ids=["write", "new user", "search index", "reload"],
+)
+def test_idle_memory_is_freed_before_a_refusal(is_admitted: Callable[[MemoryLimit], bool]) -> None:
+    machine = Machine()
+    machine.use(245)
+    machine.memory.free_idle = lambda: setattr(machine, "used", 100 * MIB)
+    assert is_admitted(machine.memory)
+    assert not machine.memory.is_reached
+
+
+def test_freeing_memory_for_a_call_keeps_its_objects() -> None:
+    machine = Machine()
+    stage = Stage(plugin, memory=machine.memory)
+    ann = id(stage.store.live(ANN))
+
+    def free_idle() -> None:
+        stage.store.drop_live()
+        assert id(stage.store.already_live(ANN)) == ann
+        machine.used = 100 * MIB
+
+    machine.use(230)
+    machine.memory.free_idle = free_idle
+    stage.ok("stage.write", size=900_000)
 
 
 def test_a_refused_call_changes_nothing_and_says_why() -> None:

@@ -327,6 +327,16 @@ def test_only_the_most_recently_used_large_objects_stay_live(store: Store) -> No
     assert [number for number, live in instances.items() if store.is_live(oid(number), live)] == [1, 4]
 
 
+def test_a_large_object_that_had_to_make_room_does_not_stay_live_when_idle(store: Store) -> None:
+    store.put(image(1, notes="x" * IDLE_OBJECT_BYTES))
+    store.live(oid(1))
+    store.drop_live()
+    store.live(oid(1))
+    store.mark_idle()
+    drop_idle(store)
+    assert store.live_count == 0
+
+
 def test_an_idle_object_stays_live_for_its_transient_values(store: Store) -> None:
     store.load([image(1), image(2)])
     excited, calmed = store.live(oid(1)), store.live(oid(2))
