@@ -10,9 +10,11 @@ from typing import Any, Generic, TypeVar, cast
 from connserver.client.events import SharedChange
 from connserver.client.reading import seconds
 from connserver.client.smoothing import Smoother
+from connserver.client.snapshots import LazyCopy, snapshot
 from connserver.client.timeline import Timeline, Timing
 from connserver.protocol import shared_changes
 from connserver.protocol.model import Message, Value
+from connserver.protocol.objects import copied
 
 S = TypeVar("S", default=dict[str, Any])
 Tell = Callable[[SharedChange], object]
@@ -50,7 +52,7 @@ class Shares(Generic[S]):
         listeners.append(tell)
         if field in shared:
             for entry in _entries({field: shared[field]}):
-                tell(SharedChange(*entry, _copy(self._value_at(*entry)), None))
+                tell(SharedChange(*entry, self._copy_of(*entry), None))
 
         def stop() -> None:
             if tell in listeners:
@@ -84,7 +86,7 @@ class Shares(Generic[S]):
         if is_new and isinstance(entries, dict):
             smoother.begin(Timing(render_time, now=now))
             for key, value in entries.items():
-                smoother.change(key, _copy(value))
+                smoother.change(key, copied(value))
         return smoother.draw(render_time, now)
 
     def _change(self, change: Message, *, is_volatile: bool = False) -> None:
@@ -109,7 +111,7 @@ class Shares(Generic[S]):
             change = {**change, "gone": gone}
         observed = {field for field, listeners in self._listeners.items() if listeners}.union(self._smoothers)
         entries = dict.fromkeys(self._affected_entries(change) if observed else ())
-        before = {entry: _copy(self._value_at(*entry)) for entry in entries if entry[0] in observed}
+        before = {entry: self._copy_of(*entry) for entry in entries if entry[0] in observed}
         shared_changes.apply(self._shared, change)
         # A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
         if is_full and isinstance(fields := change.get("set"), dict) and fields:
@@ -120,10 +122,10 @@ class Shares(Generic[S]):
             smoother.begin(timing)
         for field, key, _ in changed:
             if key is not None and field in self._smoothers:
-                self._smoothers[field].change(key, _copy(self._value_at(field, key)))
+                self._smoothers[field].change(key, copied(self._value_at(field, key)))
         for field, key, old in changed:
             if self._listeners.get(field):
-                self._notify(SharedChange(field, key, _copy(self._value_at(field, key)), old, timestamp))
+                self._notify(SharedChange(field, key, self._copy_of(field, key), old, timestamp))
 
     def _notify(self, change: SharedChange) -> None:
         """Call a field's listeners. Their exceptions go to the event loop's exception handler."""
@@ -151,6 +153,9 @@ class Shares(Generic[S]):
                     entries += _entries({field: self._shared[field]})
         return entries
 
+    def _copy_of(self, field: str, key: str | None) -> Value:
+        return snapshot(self._value_at(field, key), LazyCopy)
+
     def _value_at(self, field: str, key: str | None) -> Value:
         value = self._shared.get(field)
         if key is None:
@@ -176,9 +181,3 @@ def _entries(state: Message) -> list[Entry]:
         for field, value in state.items()
         for key in (value if isinstance(value, dict) else [None])
     ]
-
-
-def _copy(value: Value) -> Value:
-    if isinstance(value, dict):
-        return {name: _copy(item) for name, item in value.items()}
-    return [_copy(item) for item in value] if isinstance(value, list) else value

@@ -1,4 +1,9 @@
-"""Each library applies all splices of a message before it tells a listener."""
+"""Listeners on shared lists, in each library.
+
+Each program applies `MESSAGES`, and keeps the changes that its listeners get. Only then does it print each
+one, and modify it as far as the library allows. Its last line has the final state, and whether the third
+message was applied without copying the unchanged items.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +25,37 @@ from tests.support.commits import ROOT
 pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).with_name("splices")
-LINES = [{"text": f"somebody has written line {n}"} for n in range(201)]
+LINES = [{"text": f"somebody has written line {n}", "tags": ["chat"]} for n in range(201)]
 LOGS = [
     LINES[:200],
     LINES[1:],
     [LINES[200], *LINES[2:200], LINES[1]],
     [*LINES[2:50], *LINES[:3], *LINES[50:90], *LINES[99:200]],
+    LINES[5:200],
+    LINES[5:],
 ]
-STATES: list[Any] = [{"log": log} for log in LOGS]
-MESSAGES = [{"msg": "room.shared", "room": "a", **difference(*pair)} for pair in pairwise([{}, *STATES])]
+BAGS = [
+    {"gold": 1, "items": LINES[:50]},
+    {"gold": 1, "items": LINES[:51]},
+    {"gold": 1, "items": LINES[1:52]},
+    {"gold": 2, "items": LINES[1:53]},
+    {"gold": 2, "items": LINES[2:53]},
+    None,
+    {"gold": 0, "items": LINES[:9]},
+    {"gold": 0, "items": LINES[:10]},
+]
+STATES: list[Any] = [
+    *({"log": log} for log in LOGS),
+    *({"log": LOGS[-1], "bags": {"ann": bag} if bag else {}} for bag in BAGS),
+]
+DELTAS = [difference(*pair) for pair in pairwise([{}, *STATES])]
+AFTER_RECONNECTING = [LINES[7:], LINES[8:]]
+DELTAS += [
+    {"all": True, "set": STATES[-1]},
+    {"all": True, "set": STATES[-1] | {"log": AFTER_RECONNECTING[0]}},
+    difference(*({"log": log} for log in AFTER_RECONNECTING)),
+]
+MESSAGES = [{"msg": "room.shared", "room": "a", **delta} for delta in DELTAS]
 INPUT = "\n".join(map(json.dumps, MESSAGES))
 
 
@@ -40,9 +67,15 @@ def run(*command: str | Path) -> str:
 
 def check_listener(output: str) -> None:
     """A listener is called once per message, and never sees a list between two splices."""
-    assert [len(message["splice"]) for message in MESSAGES[1:]] == [2, 2, 4]
-    calls = [tuple(json.loads(line)) for line in output.splitlines() if line.startswith("[")]
-    assert calls == list(pairwise([None, *LOGS])), output[:1000]
+    assert [len(message["splice"]) for message in MESSAGES[1:4]] == [2, 2, 4]
+    *changes, (state, is_cheap) = (json.loads(line) for line in output.splitlines() if line.startswith("["))
+    assert changes == [
+        *([None, *pair] for pair in pairwise([None, *LOGS])),
+        *(["ann", *pair] for pair in pairwise([None, *BAGS])),
+        *([None, *pair] for pair in pairwise([LOGS[-1], *AFTER_RECONNECTING])),
+    ]
+    assert state == STATES[-1] | {"log": AFTER_RECONNECTING[-1]}
+    assert is_cheap
 
 
 def test_python() -> None:

@@ -6,6 +6,14 @@ import { Unproxied, at, copy, empty, isMap, localTime, merge, places, same } fro
 const NONE = [];
 const entryOf = (value, key) => key === undefined ? value : isMap(value) ? value[key] : undefined;
 
+// A message replaces the items of a list, and never changes one. They are frozen, so that snapshots can share them.
+function freeze(value) {
+  if (typeof value === "object") for (const name in value) freeze(value[name]);
+  return Object.freeze(value);
+}
+const withFrozenItems = value => Array.isArray(value) ? value.map(item => freeze(copy(item))) : value;
+const snapshot = value => isMap(value) ? merge(empty(), value, snapshot) : Array.isArray(value) ? value.slice() : value;
+
 /** Calls listeners with their changes. An exception in one is reported, and stops neither the others nor the client. */
 export function notify(calls) {
   for (const [listeners, change] of calls) for (const listener of listeners) {
@@ -25,7 +33,7 @@ export class Shares extends Unproxied {
     const { shared } = this, listeners = this.#listeners, others = () => listeners.get(field)?.filter(other => other !== tell) ?? [];
     listeners.set(field, [...others(), tell]);  // a new list, because `notify` may be waiting with the old one
     if (field in shared)
-      for (const place of places({ [field]: shared[field] })) tell({ field, key: place[1], value: copy(at(shared, place)) });
+      for (const place of places({ [field]: shared[field] })) tell({ field, key: place[1], value: snapshot(at(shared, place)) });
     return () => { listeners.set(field, others()); };
   }
 
@@ -53,10 +61,10 @@ export class Shares extends Unproxied {
     for (const [field, key] of gone) this.#remember(before, field, shared[field], key);
     for (const [[field, key]] of splice) this.#remember(before, field, shared[field], key);
     for (const path of gone) delete (at(shared, path.slice(0, -1)) ?? {})[path.at(-1)];
-    if (set) merge(shared, set);
+    if (set) merge(shared, set, withFrozenItems);
     // A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
     if (all && Object.keys(set ?? NONE).length) for (const field in shared) if (!Object.hasOwn(set, field)) delete shared[field];
-    for (const [path, from, dropped, added] of splice) at(shared, path)?.splice?.(from, dropped, ...added);
+    for (const [path, from, dropped, added] of splice) at(shared, path)?.splice?.(from, dropped, ...withFrozenItems(added));
     for (const smoother of this.#smoothers.values()) smoother.begin(update);
     const calls = [];
     for (const [field, entries] of before) {
@@ -65,7 +73,7 @@ export class Shares extends Unproxied {
         const value = entryOf(shared[field], key);
         if (same(value, old)) continue;
         if (key !== undefined) smoother?.change(key, copy(value));
-        if (listeners?.length) calls.push([listeners, { field, key, value: copy(value), old, time }]);
+        if (listeners?.length) calls.push([listeners, { field, key, value: snapshot(value), old, time }]);
       }
     }
     if (calls.length) queueMicrotask(() => notify(calls));
@@ -78,6 +86,6 @@ export class Shares extends Unproxied {
     if (!before.has(field)) before.set(field, new Map());
     const entries = before.get(field), current = this.#shared[field];
     for (const name of key === undefined && isMap(value) ? Object.keys(value) : [key])
-      if (!entries.has(name)) entries.set(name, copy(entryOf(current, name)));
+      if (!entries.has(name)) entries.set(name, snapshot(entryOf(current, name)));
   }
 }

@@ -7,17 +7,17 @@ export const empty = () => Object.create(null);  // no prototype, so keys such a
 export const at = (state, path) => path.reduce((value, name) => isMap(value) ? value[name] : undefined, state);
 
 export const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
-export const same = (value, other) => value === other
-  || !!value && !!other && typeof value === "object" && typeof other === "object"
-  && Array.isArray(value) === Array.isArray(other)
+export const same = (value, other) => value === other || (Array.isArray(value)
+  ? Array.isArray(other) && value.length === other.length && value.every((item, index) => same(item, other[index]))
+  : !!isMap(value) && !!isMap(other)
   && Object.keys(value).length === Object.keys(other).length
-  && Object.keys(value).every(name => same(value[name], other[name]));
+  && Object.keys(value).every(name => same(value[name], other[name])));
 
-/** Deep-merges changed values into a map, in place. */
-export function merge(into, changed) {
+/** Deep-merges changed values into a map, in place. `copyOther` copies those that are not maps. */
+export function merge(into, changed, copyOther = copy) {
   for (const name of Object.keys(changed)) {
     const value = changed[name];
-    into[name] = isMap(value) ? merge(isMap(into[name]) ? into[name] : empty(), value) : copy(value);
+    into[name] = isMap(value) ? merge(isMap(into[name]) ? into[name] : empty(), value, copyOther) : copyOther(value);
   }
   return into;
 }

@@ -138,7 +138,7 @@ namespace ConnServer
                     return false;
                 for (int index = 0; index < list.Count; index++)
                 {
-                    if (!IsSame(list[index], otherList[index]))
+                    if (list[index] != otherList[index] && !IsSame(list[index], otherList[index]))
                         return false;
                 }
                 return true;

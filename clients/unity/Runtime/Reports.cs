@@ -77,18 +77,22 @@ namespace ConnServer
         /// <summary>The key of the entry if the field is a map, else null.</summary>
         public readonly string Key;
         /// <summary>The new value; null if it was removed.</summary>
-        public readonly object Value;
+        public object Value => valueCopy ?? (valueCopy = Map.Copy(value));
         /// <summary>The value before; null if there was none.</summary>
-        public readonly object Old;
+        public object Old => oldCopy ?? (oldCopy = Map.Copy(old));
         /// <summary>For fast fields, the server's timestamp in Unix seconds; otherwise 0.</summary>
         public readonly double Time;
+
+        /// <summary>Snapshots, whose lists share their items with the state. Handlers only get copies.</summary>
+        readonly object value, old;
+        object valueCopy, oldCopy;
 
         internal SharedChange(string field, string key, object value, object old, double time)
         {
             Field = field;
             Key = key;
-            Value = value;
-            Old = old;
+            this.value = value;
+            this.old = old;
             Time = time;
         }
     }

@@ -67,7 +67,7 @@ namespace ConnServer
             watchedFields.Add(field);
             foreach (var place in PlacesOf(field))
             {
-                var change = new SharedChange(field, place.Key, Map.Copy(At(place)), null, 0);
+                var change = new SharedChange(field, place.Key, Snapshot(At(place)), null, 0);
                 Deferred.Enqueue(() => tell(change));
             }
             return () =>
@@ -141,7 +141,7 @@ namespace ConnServer
                 var place = entry.Key;
                 if (Map.IsSame(At(place), entry.Value))
                     continue;
-                var change = new SharedChange(place.Field, place.Key, Map.Copy(At(place)), entry.Value, sent);
+                var change = new SharedChange(place.Field, place.Key, Snapshot(At(place)), entry.Value, sent);
                 Deferred.Enqueue(() => handlers?.Invoke(change));
             }
         }
@@ -176,7 +176,7 @@ namespace ConnServer
             foreach (var place in places)
             {
                 if (IsWatched(place.Field) && !before.ContainsKey(place))
-                    before[place] = Map.Copy(At(place));
+                    before[place] = Snapshot(At(place));
             }
         }
 
@@ -207,6 +207,17 @@ namespace ConnServer
         {
             object value = Shared.Get(place.Field);
             return place.Key == null ? value : (value as Map)?.Get(place.Key);
+        }
+
+        /// <summary>Copies maps and lists, but not the lists' items, which messages only ever replace.</summary>
+        static object Snapshot(object value)
+        {
+            if (!(value is Map map))
+                return value is List<object> list ? list.GetRange(0, list.Count) : value;
+            var copy = new Map();
+            foreach (var field in map)
+                copy[field.Key] = Snapshot(field.Value);
+            return copy;
         }
 
         static object Follow(object from, List<object> path, int length)

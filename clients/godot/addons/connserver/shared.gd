@@ -3,7 +3,7 @@ extends RefCounted
 ## State sync: the client's copy of the shared state of a room, the user or the game.
 
 ## An entry has changed. [param key] is the entry's key if the field is a map, else null; [param
-## value] or [param old] is null if there is none.
+## value] or [param old] is null if there is none. The items of their arrays are read-only.
 signal changed(field: String, key: Variant, value: Variant, old: Variant)
 
 const Smoother := preload("smoother.gd")
@@ -45,7 +45,7 @@ func on(field: String, tell: Callable) -> Callable:
 	_subscriptions.append([tell, listener])
 	changed.connect(listener)
 	for place: Array in _places({field: shared[field]}) if field in shared else []:
-		tell.call(place[1], _copy(_at(shared, place)), null)
+		tell.call(place[1], _snapshot(_at(shared, place)), null)
 	return listener
 
 
@@ -95,7 +95,7 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 			+ _touched(splices.map(func(splice: Array) -> Array: return splice[0]))
 		):
 			if place not in before:
-				before[place] = _copy(_at(shared, place))
+				before[place] = _snapshot(_at(shared, place))
 	for path: Array in gone:
 		var names := path.filter(func(name: Variant) -> bool: return name != null)
 		var holder: Variant = _at(shared, names.slice(0, -1))
@@ -113,12 +113,12 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 		if list is Array:
 			var rest: Array = list.slice(int(splice[1]) + int(splice[2]))
 			list.resize(int(splice[1]))
-			list.append_array(_copy(splice[3]))
+			list.append_array(_with_read_only_items(splice[3]))
 			list.append_array(rest)
 	for smoother: Smoother in _smoothers.values():
 		smoother.begin(timing)
 	for place: Array in before:
-		var value: Variant = _copy(_at(shared, place))
+		var value: Variant = _snapshot(_at(shared, place))
 		if _is_same(value, before[place]):
 			continue
 		if place[0] in _smoothers and place[1] != null:
@@ -173,7 +173,31 @@ static func _merge(into: Dictionary, updated: Dictionary) -> void:
 				into[name] = {}
 			_merge(into[name], updated[name])
 		else:
-			into[name] = _copy(updated[name])
+			into[name] = _with_read_only_items(updated[name])
+
+
+## A message replaces the items of a list, and never changes one, so snapshots can share them.
+static func _with_read_only_items(value: Variant) -> Variant:
+	return value.duplicate(true).map(_make_read_only) if value is Array else value
+
+
+static func _make_read_only(value: Variant) -> Variant:
+	if value is Dictionary or value is Array:
+		for item: Variant in value.values() if value is Dictionary else value:
+			_make_read_only(item)
+		value.make_read_only()
+	return value
+
+
+## Copies the maps and lists of a value, but not the items of the lists.
+static func _snapshot(value: Variant) -> Variant:
+	if value is not Dictionary:
+		return value.duplicate() if value is Array else value
+	var copy: Dictionary = value.duplicate()
+	for name: Variant in copy:
+		if copy[name] is Dictionary or copy[name] is Array:
+			copy[name] = _snapshot(copy[name])
+	return copy
 
 
 static func _copy(value: Variant) -> Variant:
