@@ -12,7 +12,7 @@ encoded or compared, because an item with a further reference is converted as if
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain, compress, count, repeat
 from operator import attrgetter, gt, is_, itemgetter
 from sys import getrefcount
@@ -52,8 +52,7 @@ _parts = attrgetter("parts")
 class Origins:
     """The items of a field as the handler got them. `value` is None if it has replaced them unseen."""
 
-    def __init__(self, live: Object, field: Field, plain: Any, value: Any) -> None:
-        hidden: Invisible = live._invisible
+    def __init__(self, hidden: Invisible, field: Field, plain: Any, value: Any) -> None:
         committed = hidden.parts[field.name]
         if not isinstance(committed, InvisibleItems):
             committed = hidden.parts[field.name] = grouped(field, plain, committed)
@@ -65,8 +64,9 @@ class Origins:
         depth = self._depth = field.type.depth
         self._values = values_at(value, depth)
         self._containers = [each for level in range(1, depth) for each in values_at(value, level)]
+        """The lists and maps between the value and its items."""
         self._references = list(map(getrefcount, self._containers))
-        """Baselines refer to some of the lists and maps between the value and its items."""
+        """Their reference counts, which differ because baselines refer to some of them."""
         self._keys: list[Any] = []
         self._used: set[Any] | None = None
         if isinstance(value, WatchedMap) and depth == 1:
@@ -88,7 +88,13 @@ class Origins:
             }
         return {steps: _follow(value, path) for steps, path in item.paths.items()}
 
-    def parts(self, positions: Iterable[int]) -> Iterator[tuple[Steps, Any, Part]]:
+    def parts_of(self, records: Container[int]) -> _Known:
+        """Return the parts of the records with these `id`s."""
+        outermost = compress(count(), map(records.__contains__, map(id, self._values)))
+        parts = self._parts({*outermost, *self._nested})
+        return {id(record): part for _, record, part in parts if id(record) in records}
+
+    def _parts(self, positions: Iterable[int]) -> Iterator[tuple[Steps, Any, Part]]:
         """Yield the parts of these items, each with its location and its record, or None for the record."""
         for at in positions:
             records = self._nested.get(at) or {(): self._values[at]}
@@ -117,38 +123,32 @@ class Origins:
             disturbed |= set(range(len(former))).difference(sources)
             carried = list(map([*carried, NEW_ITEM].__getitem__, sources))  # -1 selects the last one
         self.carried = carried
-        self.loose = list(self.parts(sorted(disturbed)))
+        self.loose = list(self._parts(sorted(disturbed)))
         self._values, self._containers, self._nested = [], [], {}
 
 
-def note_origins(live: Object, field: Field, value: Any) -> None:
-    """Remember the items that a handler is about to get, if the field has invisible members."""
-    hidden: Invisible = live._invisible
-    if field.name in hidden.parts:
-        hidden.origins[field.name] = Origins(live, field, live.__dict__[field.name], value)
+def note_origins(live: Object, field: Field, plain: Any, value: Any) -> None:
+    """Remember the items of a committed value, if it has invisible members; see `Origins`."""
+    hidden: Invisible | None = live._invisible
+    if hidden is not None and field.name in hidden.parts:
+        hidden.origins[field.name] = Origins(hidden, field, plain, value)
 
 
-def inherit(kind: Kind, live: Object, values: Mapping[str, Any], sources: Iterable[Object]) -> None:
+def inherit(kind: Kind, live: Object, values: Mapping[str, Any], sources: list[Object]) -> None:
     """Give a new object the parts of the records in its initial `values`, of which it has only copies."""
     names = [name for name in kind.containers if name in kind.codecs and name in values]
-    known = {
-        id(record): part
-        for source in sources
-        if names and source._invisible is not None
-        for origins in source._invisible.origins.values()
-        for _, record, part in origins.parts(range(len(origins.committed.items)))
-        if record is not None
-    }
-    if not known:
-        return
     for name in names:
         maps = _maps(values[name], live.__dict__[name])
-        parts = [
-            replace(known[id(record)], steps=steps) for steps, _, record, _ in maps if id(record) in known
-        ]
+        records = {steps: id(record) for steps, _, record, _ in maps if record is not None}
+        wanted = set(records.values())
+        known: _Known = {}
+        for source in sources:
+            for origins in source._invisible.origins.values():
+                known |= origins.parts_of(wanted)
+        parts = [replace(known[record], steps=steps) for steps, record in records.items() if record in known]
         live._invisible = (live._invisible or Invisible()).with_parts(name, parts)
-    for name in names if live._invisible else ():
-        note_origins(live, kind.fields[name], None)
+    for name in names:
+        note_origins(live, kind.fields[name], live.__dict__[name], None)
 
 
 def trace(used: list[Used]) -> dict[int, Placed]:
@@ -187,7 +187,7 @@ def _settled(field: Field, live: Object, before: Mapping[str, Any]) -> Origins |
     if hidden is None or name not in hidden.parts:
         return None
     if name not in hidden.origins:  # it was assigned through `vars`
-        hidden.origins[name] = Origins(live, field, before[name], None)
+        note_origins(live, field, before[name], None)
     origins: Origins = hidden.origins[name]
     if origins.carried is None:
         is_owned = field.codec is None and owns_field(live.__dict__, before, name)
@@ -249,9 +249,8 @@ def _replace_lost(
             parts[location] = part
         else:
             is_plain = field.codec is None and record is not None  # then it has the handler's changes
-            equal.setdefault(msgpack.packb(record if is_plain else part.visible, default=repr), []).append(
-                part
-            )
+            visible = msgpack.packb(record if is_plain else part.visible, default=repr)
+            equal.setdefault(visible, []).append(part)
     if equal:
         for location in [location for location in maps if location not in parts]:
             if candidates := equal.get(msgpack.packb(maps[location], default=repr)):
