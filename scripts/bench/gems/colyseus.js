@@ -10,7 +10,12 @@ const State = schema({ gems: t.array(Point), players: t.map(Player), pawns: t.ma
 
 const coordinate = () => 5 + Math.random() * (SIZE - 10);
 const randomPoint = () => new Point({ x: coordinate(), y: coordinate() });
-const clamp = (value) => Math.max(0, Math.min(SIZE, value));
+
+function clamp(value) {
+  if (value < 0) return 0;
+  if (value > SIZE) return SIZE;
+  return value;
+}
 
 class Match extends Room {
   maxClients = 4;
@@ -30,15 +35,19 @@ class Match extends Room {
 
   tick(dt) {
     const { gems, players, pawns } = this.state;
+    const goals = this.goals;
     pawns.forEach((pawn, key) => {
-      const goal = this.goals.get(key) ?? pawn, dx = goal.x - pawn.x, dy = goal.y - pawn.y;
+      const goal = goals.get(key) ?? pawn, dx = goal.x - pawn.x, dy = goal.y - pawn.y;
       const part = Math.min(1, SPEED * dt / (Math.hypot(dx, dy) || 1));
       pawn.x += dx * part;
       pawn.y += dy * part;
+      const left = pawn.x - REACH, right = pawn.x + REACH;
       for (let place = 0; place < GEMS; place++) {
-        if (Math.hypot(pawn.x - gems[place].x, pawn.y - gems[place].y) >= REACH) continue;
-        gems[place] = randomPoint();
-        players.get(key).gems++;
+        const gem = gems[place];
+        if (left < gem.x && gem.x < right && Math.hypot(pawn.x - gem.x, pawn.y - gem.y) < REACH) {
+          gems[place] = randomPoint();
+          players.get(key).gems++;
+        }
       }
     });
   }

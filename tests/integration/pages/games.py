@@ -196,7 +196,7 @@ class Gems(MatchGame):
         "SECONDS = 60": "SECONDS = 900",
         "SPEED = 32.0": "SPEED = 200.0",
         "SPEED * ctx.dt / 3": "0",
-        "self.pawns[key] = somewhere(ctx)": "self.pawns[key] = Point(x=5, y=50)",
+        "pawns[key] = somewhere(ctx)": "pawns[key] = Point(x=5, y=50)",
         "[somewhere(ctx) for _ in range(GEMS)]": "[Point(x=15, y=y) for y in (50, 70, 80, 90)]",
         "self.gems[index] = somewhere(ctx)": 'gem["x"] += 10',
     }
