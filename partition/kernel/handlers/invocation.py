@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.cluster.activity_page import Source
 from connserver.errors import ClientError
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
@@ -36,6 +37,7 @@ class Invocation(Struct, gc=False):
       knows in advance. The executor sets it when it keeps the work for later.
     * `barred`: the methods for which it must not store further work; see `Backlog`.
     * `readings`: see `Transaction.readings`.
+    * `source`: see `HangGuard.enter_callback`.
     """
 
     policy: Policy
@@ -56,6 +58,7 @@ class Invocation(Struct, gc=False):
     error: ClientError | None = None
     barred: Container[str] = ()
     readings: Mapping[int, Mapping[str, Message]] | None = None
+    source: Source | None = None
 
 
 def stored_call(
