@@ -45,7 +45,8 @@ class Match extends Room {
       for (let place = 0; place < GEMS; place++) {
         const gem = gems[place];
         if (left < gem.x && gem.x < right && Math.hypot(pawn.x - gem.x, pawn.y - gem.y) < REACH) {
-          gems[place] = randomPoint();
+          gem.x = coordinate();
+          gem.y = coordinate();
           players.get(key).gems++;
         }
       }

@@ -198,7 +198,7 @@ class Gems(MatchGame):
         "SPEED * ctx.dt / 3": "0",
         "pawns[key] = somewhere(ctx)": "pawns[key] = Point(x=5, y=50)",
         "[somewhere(ctx) for _ in range(GEMS)]": "[Point(x=15, y=y) for y in (50, 70, 80, 90)]",
-        "self.gems[index] = somewhere(ctx)": 'gem["x"] += 10',
+        "gem.update(somewhere(ctx))": 'gem["x"] += 10',
     }
 
     def act(self, player: Screen) -> None:
