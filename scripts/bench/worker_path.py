@@ -14,8 +14,6 @@ from __future__ import annotations
 import argparse
 import gc
 import json
-import os
-import subprocess
 import sys
 import tempfile
 import time
@@ -23,6 +21,8 @@ from itertools import count
 from pathlib import Path
 from statistics import median
 from typing import Any
+
+from trees import THIS_TREE, source_tree, start_workers, take_turn
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.codec import decode, encode
@@ -110,27 +110,9 @@ def serve() -> None:
             print(json.dumps(bench.measure(CALLS[title.strip()], TURN_REPEATS)), flush=True)
 
 
-def take_turn(worker: subprocess.Popen[bytes], title: str) -> list[float]:
-    """Let the process of a tree measure a call."""
-    assert worker.stdin is not None and worker.stdout is not None
-    worker.stdin.write(f"{title}\n".encode())
-    return json.loads(worker.stdout.readline() or sys.exit("a worker has failed"))
-
-
 def compare(trees: list[Path], repeat: int) -> None:
     """Print a line for each call and tree."""
-    if hasattr(os, "sched_setaffinity"):  # cores can differ in speed more than trees do
-        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
-    workers = [
-        subprocess.Popen(
-            [sys.executable, __file__, "--serve"],
-            env={**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": str(tree.resolve())},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            bufsize=0,
-        )
-        for tree in trees
-    ]
+    workers = start_workers(trees)
     for title in CALLS:
         turns = [[take_turn(each, title) for each in workers] for _ in range(max(1, repeat // TURN_REPEATS))]
         for at, tree in enumerate(trees):
@@ -147,13 +129,10 @@ def compare(trees: list[Path], repeat: int) -> None:
 def main() -> None:
     """Compare the trees, or measure one of them."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("trees", nargs="*", type=Path, metavar="TREE", default=[Path(__file__).parents[2]])
+    parser.add_argument("trees", nargs="*", type=source_tree, metavar="TREE", default=[THIS_TREE])
     parser.add_argument("--repeat", type=int, default=500)
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    for tree in options.trees:
-        if not (tree / "partition").is_dir():
-            parser.error(f"{tree} is not a source tree; create one with `git worktree add FOLDER COMMIT`")
     if options.serve:
         serve()
     else:
