@@ -1,8 +1,9 @@
-// Players of the gems template who steer 20 times a second. Usage: node players.js CLIENT COUNT LIBRARY PORT...
-// CLIENT is one of the keys of CLIENTS, and LIBRARY the path of connserver.js as an .mjs file.
+// Players of a match who steer 20 times a second. Usage: node players.js CLIENT FIELD COUNT LIBRARY PORT...
+// CLIENT is one of the keys of CLIENTS, FIELD the name of the game's fast field, and LIBRARY the path of
+// connserver.js as an .mjs file.
 // Prints a line when all are playing. For each line of input it prints the counts since the previous one, as JSON.
 const WebSocket = require("ws");
-const [client, count, library, ...ports] = process.argv.slice(2);
+const [client, field, count, library, ...ports] = process.argv.slice(2);
 const STEER_MS = 50, SEATS = 4, JOINING = 5 * SEATS;
 const updates = new Array(+count).fill(0);
 let inputs = 0, bytes = 0, errors = 0;
@@ -20,7 +21,8 @@ async function joinWithLibrary(number) {
   const { Client } = await import(library);
   const session = await Client.open([address(number)], { user: `player${number}`, WebSocket: MeteredSocket });
   const room = await session.join("match");
-  room.on("pawns", ({ key }) => { if (key === room.key) updates[number]++; });
+  // One entry that moves in every update stands for it: the player's own pawn, or the first unit.
+  room.on(field, ({ key }) => { if (key === room.key || key === "0") updates[number]++; });
   return room;
 }
 
@@ -49,7 +51,7 @@ const CLIENTS = {
         send({ msg: "room.join", room: "match", id: 2 });
       });
       socket.on("message", (data) => {
-        if (data.includes('"pawns"')) updates[number]++;
+        if (data.includes(`"${field}"`)) updates[number]++;
         else if (data.includes('"error"')) errors++;
         else if (data.includes('"room.join"')) resolve(JSON.parse(data).room);
       });
