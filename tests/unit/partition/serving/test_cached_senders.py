@@ -130,6 +130,23 @@ def test_an_input_gets_the_roles_of_the_members_other_sessions(field: Field) -> 
 
 
 def test_each_step_of_a_batch_is_counted_for_its_method(field: Field) -> None:
-    field.play(ANN, BOB, ANN)
-    _, *buckets = field.group.dispatcher.times["field.run"].value()
-    assert sum(buckets) == 3
+    field.play()
+    names = ["field.run", "field.run", "field.jump", "field.run"]
+    for name in names:
+        field.group.inputs.receive(BOOT, ANN, pack(["field", 1, name, {}]))
+    field.primary.loop.run(0.05)
+    for name in names:
+        _, *buckets = field.group.dispatcher.times[name].value()
+        assert sum(buckets) == names.count(name)
+
+
+def test_a_slow_input_in_a_batch_is_reported_under_its_name(field: Field) -> None:
+    slow: list[tuple[str, float]] = []
+    field.play()
+    dispatcher = field.group.dispatcher
+    dispatcher._on_slow = lambda method, milliseconds: slow.append((method.name, milliseconds))
+    dispatcher.clock = lambda: 0.25 if "bob" in field.blamed else 0.0
+    field.group.inputs.receive(BOOT, ANN, pack(["field", 1, "field.run", {}]))
+    field.group.inputs.receive(BOOT, BOB, pack(["field", 1, "field.jump", {}]))
+    field.primary.loop.run(0.05)
+    assert slow == [("field.jump", 250.0)]
