@@ -199,30 +199,19 @@ def _place(
     field: Field, live: Object, before: Mapping[str, Any], origins: Origins | None, known: _Known
 ) -> list[Item]:
     """Return the present items of a field, with the parts that they have now."""
-    plain = live.__dict__.get(field.name)
-    depth = field.type.depth
-    locations = locations_at(plain, depth)
+    locations = locations_at(live.__dict__.get(field.name), field.type.depth)
     items = origins.carried if origins else None
     if items is None or len(items) != len(locations):
         items = [NEW_ITEM] * len(locations)
     loose = origins.loose if origins else []
     if not (known or loose):
         return items
-    decoded = live._decoded.get(field.name) if field.codec else None
-    plains = values_at(plain, depth)
-    values = plains if decoded is None else values_at(decoded.value, depth)
-    if len(values) != len(plains):
-        values = [None] * len(plains)
-    positions: Iterable[int] = range(len(plains))
-    is_recorded = field.type.entry is not None and (decoded is None or decoded.can_be_kept)
-    if is_recorded and plain is before[field.name] and isinstance(plain, WatchedMap) and not plain.is_exposed:
-        keys = plain.used | {location[0] for location, _, _ in loose}
-        positions = compress(count(), map(keys.__contains__, map(itemgetter(0), locations)))
+    vacated = {location[0] for location, _, _ in loose if location}
     maps: dict[Steps, Any] = {}
     in_items: dict[Steps, tuple[int, Steps]] = {}
     parts: dict[Steps, Part] = {}
-    for at in positions:
-        for steps, _, record, visible in _maps(values[at], plains[at]):
+    for at, value, item in _used_items(field, live, before, vacated):
+        for steps, _, record, visible in _maps(value, item):
             if items[at] is NEW_ITEM or (steps and steps not in items[at].parts):
                 location = locations[at] + steps
                 maps[location] = visible
@@ -234,6 +223,28 @@ def _place(
         at, steps = in_items[location]
         items[at] = Item(items[at].parts | {steps: part})
     return items
+
+
+def _used_items(
+    field: Field, live: Object, before: Mapping[str, Any], vacated: set[Any]
+) -> Iterable[tuple[int, Any, Any]]:
+    """Return the position, and both forms, of each item that can have received a record.
+
+    That is any item, unless a map has recorded its used keys. `vacated` has the keys that lost a record.
+    """
+    plain = live.__dict__.get(field.name)
+    depth = field.type.depth
+    decoded = live._decoded.get(field.name) if field.codec else None
+    plains = values_at(plain, depth)
+    values = plains if decoded is None else values_at(decoded.value, depth)
+    if len(values) != len(plains):
+        values = [None] * len(plains)
+    items = zip(count(), values, plains, strict=False)
+    is_recorded = plain is before[field.name] and (decoded is None or decoded.can_be_kept)
+    if not (is_recorded and isinstance(plain, WatchedMap)) or plain.is_exposed:
+        return items
+    keys = map(itemgetter(0), locations_at(plain, depth)) if depth > 1 else plain
+    return compress(items, map((plain.used | vacated).__contains__, keys))
 
 
 def _replace_lost(

@@ -18,6 +18,7 @@ from partition.kernel.handlers.invocation import stored_call
 from partition.loading.assembly import assemble
 from partition.messages.callers import Caller
 from partition.objects.store import Store
+from partition.objects.transaction import Transaction
 
 ANN = named_id("user", "ann")
 HERE = partition_of(ANN)
@@ -104,3 +105,16 @@ class Stage:
         live = fresh.live(oid)
         assert live is not None
         return dict(live.__dict__)
+
+
+def begin(stage):
+    """Begin a transaction, and return it with Ann's object."""
+    transaction = Transaction(stage.store, stage.run.plugins.kinds, HERE)
+    return transaction, transaction.get(ANN)
+
+
+def commit(stage, handler):
+    """Run a function on Ann's object as one transaction, and return the new images."""
+    transaction, player = begin(stage)
+    handler(player)
+    return transaction.finish()

@@ -24,19 +24,13 @@ from connserver.protocol.shared_changes import apply
 from connserver.testing import TestWorld
 from partition.objects.shared_change import combined
 from partition.objects.tracking import (
-    copies,
     decoded_values,
-    large_lists,
-    large_maps,
-    small_values,
-    storing,
     tracking_times,
 )
-from partition.objects.transaction import Transaction
 from tests.support.random_values import Changes, described, detached, make
 from tests.support.tracing import count_calls
 from tests.support.typed_game import Color, OneField
-from tests.unit.partition.stages import ANN, HERE, Stage
+from tests.unit.partition.stages import ANN, Stage, begin, commit
 
 
 @dataclass(slots=True)
@@ -113,19 +107,6 @@ STORED = ("first", "second")
 FIELDS = (*STORED, "passing")
 
 
-@pytest.fixture
-def low_thresholds(monkeypatch):
-    """Make a dozen items take the paths of thousands."""
-    monkeypatch.setattr(decoded_values, "MIN_KEPT_ITEMS", 3)
-    monkeypatch.setattr(large_lists, "BLOCK_ITEMS", 3)
-    monkeypatch.setattr(large_maps, "INNER_BYTES", 30)
-    monkeypatch.setattr(large_maps, "MAX_BLIND_COPIES", 2)
-    monkeypatch.setattr(small_values, "LARGE_LIST_ITEMS", 6)
-    monkeypatch.setattr(small_values, "LARGE_MAP_BYTES", 60)
-    monkeypatch.setattr(copies, "LARGE_MAP_BYTES", 60)
-    monkeypatch.setattr(storing, "JOINED_BYTES", 60)
-
-
 def game(shape, handlers=()):
     plugin = Plugin("game", "1")
 
@@ -170,17 +151,6 @@ def assert_same(model, names, owner):
 
 def stored(model):
     return {name: to_plain(getattr(model, name)) for name in STORED}
-
-
-def begin(stage):
-    transaction = Transaction(stage.store, stage.run.plugins.kinds, HERE)
-    return transaction, transaction.get(ANN)
-
-
-def commit(stage, handler):
-    transaction, player = begin(stage)
-    handler(player)
-    return transaction.finish()
 
 
 @pytest.mark.usefixtures("low_thresholds")

@@ -13,8 +13,7 @@ from connserver import Context, Object, Plugin, Refused, shared
 from connserver.protocol.plain_values import to_plain
 from connserver.testing import TestWorld
 from tests.support.tracing import count_calls
-from tests.unit.partition.objects.tracking.test_data_shapes import begin, commit, low_thresholds  # noqa: F401
-from tests.unit.partition.stages import Stage
+from tests.unit.partition.stages import Stage, begin, commit
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
