@@ -25,7 +25,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -64,14 +64,14 @@ def guest_objects(guests: int) -> Iterator[tuple[int, str, dict[str, Any]]]:
         yield near + 1, TIMER, {**timer, "due": seen + 60 * DAY_S, "arguments": {"active_at": seen}}
 
 
-def seed(file: Path, guests: int) -> None:
-    """Copy the guests into the archive, for the cluster's next start."""
+def seed(file: Path, objects: Iterable[tuple[int, str, dict[str, Any]]]) -> None:
+    """Copy players' objects into the archive, for the cluster's next start."""
     with psycopg.connect(embedded_dsn(file.parent / "state" / GAME / "storage"), autocommit=True) as database:
         database.execute("ALTER TABLE objects DROP CONSTRAINT objects_pkey")  # rebuilding it is much faster
         with database.cursor().copy("COPY objects FROM STDIN (FORMAT BINARY)") as rows:
             rows.set_types(["int8", "text", "int4", "bytea"])
             pack = reusable_packer()
-            for oid, kind, fields in guest_objects(guests):
+            for oid, kind, fields in objects:
                 rows.write_row((to_bigint(oid), kind, 1, pack(fields)))
         database.execute("ALTER TABLE objects ADD PRIMARY KEY (oid)")
         database.execute(
@@ -131,7 +131,7 @@ def measure(folder: Path, guests: int, port: int) -> dict[str, float]:
     for at in range(3):
         file.write_text(file.read_text().replace(f":{9000 + at}", f":{port + at}"))
     with side_by_side.cluster(file):
-        seed(file, guests)
+        seed(file, guest_objects(guests))
     with side_by_side.cluster(file):
         status = side_by_side.healthy_status(file)
         pids = {(row["role"], row["node"]): row["pid"] for row in status["processes"] if row["pid"]}
