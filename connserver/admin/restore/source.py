@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -45,6 +45,11 @@ if TYPE_CHECKING:
 
 CLOSE_ENOUGH_S: Final = 60
 """A moment that is at most this much earlier than the requested one needs no explanation."""
+
+type Ledger = Literal["always", "unless present", "never"]
+"""When an earlier moment gets the ledger of the newest one, which only a restore needs. That reads a second
+backup, and may download it.
+"""
 
 
 class Selection(Struct, frozen=True):
@@ -89,13 +94,19 @@ def describe_moment(fetched: Fetched) -> str:
     return "\n".join([moment, *describe_branches(fetched.branches)])
 
 
-def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progress: Progress) -> Fetched:
+def fetch(
+    selection: Selection,
+    config: ClusterConfig | None,
+    file: Path,
+    progress: Progress,
+    ledger: Ledger = "always",
+) -> Fetched:
     """Write the backup that is selected in `selection.source` to `file`."""
     if (single := selection.single_file()) is None:
         sources = Sources([selection.source], config, progress.show)
         if sources.problems:
             raise ClusterError(sources.problems[0])
-        fetched = _assemble(sources, selection, config, file, progress)
+        fetched = _assemble(sources, selection, config, file, progress, ledger)
         with suppress(ClusterError):  # the game data can be restored despite damaged attachments
             if origin := read_origin(file):
                 fetched = replace(fetched, domain=origin.domain)
@@ -144,15 +155,8 @@ def fetch_own(
         sources = Sources(own_sources(config), config, progress.show)
         for problem in sources.problems:
             progress.say(f"Warning: {problem}.")
-        return _assemble(
-            sources,
-            selection,
-            config,
-            file,
-            progress,
-            present_id=present_id[:ID_CHARS],
-            needs_ledger=needs_ledger,
-        )
+        ledger: Ledger = "always" if needs_ledger else "unless present"
+        return _assemble(sources, selection, config, file, progress, ledger, present_id[:ID_CHARS])
 
 
 def later_ledger(
@@ -245,9 +249,8 @@ def _assemble(
     config: ClusterConfig | None,
     file: Path,
     progress: Progress,
-    *,
+    ledger: Ledger,
     present_id: str = "",
-    needs_ledger: bool = True,
 ) -> Fetched:
     catalog = sources.catalog
     line, searched, target = select_moment(catalog, selection, present_id, config)
@@ -257,7 +260,8 @@ def _assemble(
     if shortfall := describe_shortfall(files, target):
         progress.say(f"Warning: {shortfall}.")
     is_earlier = target is not None and line.age_key(moment) != line.age_key(line.moment_at(None))
-    if is_earlier and (needs_ledger or line.head != present_id):
+    needs_ledger = ledger == "always" or (ledger == "unless present" and line.head != present_id)
+    if is_earlier and needs_ledger:
         images = newest_ledger(*sources.closest(line, None), config, file.parent, progress)
         with write_errors(file):
             attach_ledger(file, images)

@@ -76,6 +76,6 @@ def selected_file(selection: Selection, config: ClusterConfig | None, scratch: P
         return single
     file = scratch / "moment.backup"
     with _Notes(quiet=quiet) as progress:
-        fetched = source.fetch(selected, config, file, progress)
+        fetched = source.fetch(selected, config, file, progress, ledger="never")
         progress.say(source.describe_moment(fetched))
     return file

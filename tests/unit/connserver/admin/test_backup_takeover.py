@@ -14,6 +14,7 @@ from connserver.admin.backup.names import Ending
 from connserver.admin.backup.series import Series
 from connserver.admin.backup.takeover import publish_claims, store_claims
 from connserver.admin.restore import source
+from connserver.cli.host import backup_source
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.rehearsals import Purpose, store_purpose
 from tests.support.backup_names import NOON
@@ -93,3 +94,21 @@ def test_the_replacement_lists_and_restores_what_is_only_off_site(tmp_path, monk
         )
         assert (fetched.time, attach.call_args.args[1]) == (NOON - 20, ledger_time)
         assert "payments are NOT included" in source.describe_moment(fetched)
+
+
+def test_only_a_restore_reads_the_newest_moment_for_its_ledger(tmp_path, monkeypatch):
+    config = load(tmp_path)
+    (remote := tmp_path / "remote").mkdir()
+    for name in (OLD.name(NOON - 20), OLD.mark_name(1000 * (NOON - 10), "deploy"), OLD.name(NOON)):
+        (remote / name).parent.mkdir(exist_ok=True)
+        (remote / name).touch()
+    monkeypatch.setattr(source, "assemble", lambda _, catalog, time, *rest: catalog.moment_at(time))
+    monkeypatch.setattr(source, "read_origin", lambda file: None)
+    monkeypatch.setattr(source, "newest_ledger", newest_ledger := Mock(return_value=[]))
+
+    backup_source.selected_file(
+        backup_source.Selection(str(remote), before="deploy"), config, tmp_path, quiet=True
+    )
+    newest_ledger.assert_not_called()
+    source.fetch(source.Selection(str(remote), before="deploy"), config, tmp_path / "file", Mock())
+    newest_ledger.assert_called_once()
