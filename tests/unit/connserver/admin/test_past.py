@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from random import Random
 
 import msgpack
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from connserver import Object, Plugin, Ref, sensitive
 from connserver.admin.objects import delete_object, get_object, list_objects
+from connserver.admin.past import answers, object_file
 from connserver.admin.past.answers import PastAdmin
 from connserver.admin.past.object_file import ObjectFile
 from connserver.admin.players.details import show_user
@@ -18,6 +20,7 @@ from connserver.cluster.admin_api.objects import KindDetails
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
 from connserver.parts import Accounts
+from connserver.protocol.ids import LOCALS, PARTITIONS, object_id, partition_of
 from partition.testing import TestWorld
 from partition.versions.compatibility.declarations import declarations_of
 from partition.versions.compatibility.fixed_options import remember_options
@@ -111,3 +114,32 @@ def test_an_avatar_is_followed_to_its_zone(past_of):
     past = past_of(world)
     (avatar,) = show_user(past, "ann").avatars
     assert get_object(past, avatar.oid) == get_object(operator(world), avatar.oid)
+
+
+def test_a_search_continues_through_its_batches_and_pages(world, past_of, monkeypatch):
+    monkeypatch.setattr(answers, "SEARCH_BATCH", 2)
+    for name in ("anna", "bob", "hannah"):
+        register(world, name)
+    past = past_of(world)
+    first = list_objects(past, search="ann", limit=1)
+    rest = list_objects(past, search="ann", after=first.next)
+    assert len(rest.rows) > 2
+    assert first.rows + rest.rows == list_objects(operator(world), search="ann").rows
+
+
+def test_the_file_finds_and_orders_images_that_were_written_in_many_chunks(tmp_path, monkeypatch):
+    monkeypatch.setattr(object_file, "BUFFER_BYTES", 5 * object_file.IMAGE_BYTES)
+    partitions = (0, 1, 255, 256, 32_767, 32_768, PARTITIONS - 1)
+    ids = [object_id(partition, local) for partition in partitions for local in (0, 5, LOCALS - 1)]
+    rng = Random(1)
+    images = [Image(oid, rng.choice(["pet", "box", "cs.room"]), 1, rng.randbytes(3)) for oid in ids]
+    with closing(ObjectFile(tmp_path / "objects")) as file:
+        file.fill(rng.sample(images, len(images)))
+        assert file.get(object_id(1, 6)) is None
+        for index, image in enumerate(images):
+            assert file.get(image.oid) == image
+            neighbours = [each for each in images if partition_of(each.oid) == partition_of(image.oid)]
+            assert list(file.beside(image.oid)) == neighbours
+            later = images[index + 1 :]
+            assert list(file.of_kind("pet", image.oid + 1)) == [each for each in later if each.kind == "pet"]
+            assert list(file.of_kind("", image.oid + 1)) == [each for each in later if each.kind != "cs.room"]
