@@ -69,7 +69,7 @@ class Table(Struct, frozen=True):
     def values(self) -> Iterator[dict[str, str | None]]:
         """Yield each row as a dict of column name to string, with None for NULL."""
         for row in self.rows:
-            yield dict(zip(self.columns, map(_decode_value, row[:-1].split(b"\t")), strict=True))
+            yield dict(zip(self.columns, map(decode_value, row[:-1].split(b"\t")), strict=True))
 
 
 class BackupFile(Struct, frozen=True):
@@ -315,7 +315,7 @@ def _encode_value(text: str) -> bytes:
     return text.replace("\\", "\\\\").translate(escapes).encode()
 
 
-def _decode_value(value: bytes) -> str | None:
+def decode_value(value: bytes) -> str | None:
     """Decode a value in COPY text format."""
     if value == b"\\N":
         return None
