@@ -47,10 +47,22 @@ TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
 HISTORY_TABLES: Final = ("history", "history_groups")
 """Their rows are only in a backup that was asked to include them."""
 FIRST_HISTORY_SCHEMA: Final = "0004"
+LARGE_TABLES: Final = ("objects", "history")
+READ_INDEXES: Final = """
+SELECT
+    CASE WHEN conname IS NULL THEN concat('DROP INDEX ', indexrelid::regclass)
+        ELSE concat('ALTER TABLE ', indrelid::regclass, ' DROP CONSTRAINT ', quote_ident(conname)) END,
+    CASE WHEN conname IS NULL THEN pg_get_indexdef(indexrelid)
+        ELSE concat('ALTER TABLE ', indrelid::regclass, ' ADD ', pg_get_constraintdef(pg_constraint.oid)) END
+FROM pg_index LEFT JOIN pg_constraint ON conindid = indexrelid WHERE indrelid = ANY(%s::regclass[])
+"""
+"""Selects the statements that drop and create each index of these tables. Some belong to a constraint."""
 ERROR_BYTES: Final = 1_000
 """The maximum length of pg_restore's output in an error message."""
 BATCH_BYTES: Final = 256 << 10
 """Rows are sent to PostgreSQL in batches of this size."""
+PROGRESS_BATCHES: Final = 32
+"""The number of batches between progress reports, each of which can rewrite a task's file."""
 
 _COPY = re.compile(rb'COPY (\w+|"(?:[^"]|"")+")\.\w+ \((\w+(?:, \w+)*)\) FROM stdin;\r?\n')
 _SEGMENT = re.compile(rb" INDEX .* (history_\d+)_user_oid_action_idx ")
@@ -116,11 +128,13 @@ class BackupFile(Struct, frozen=True):
 
     def tables(self, names: Iterable[str] = (*TABLES, *HISTORY_TABLES)) -> Iterator[Table]:
         """Yield those of the tables that the file has. Raises StorageError on reaching a damaged part."""
-        for name in names:
-            # Before that schema, a table named `history` was another application's.
-            if name not in HISTORY_TABLES or self.schema >= FIRST_HISTORY_SCHEMA:
-                tables = _tables(self.path, self.programs, name, self.namespace)
-                yield from map(self._with_changes, tables) if self.changes_at else tables
+        for name in self._own(names):
+            tables = _tables(self.path, self.programs, name, self.namespace)
+            yield from map(self._with_changes, tables) if self.changes_at else tables
+
+    def _own(self, names: Iterable[str]) -> list[str]:
+        """Before FIRST_HISTORY_SCHEMA, a table named `history` was another application's."""
+        return [name for name in names if name not in HISTORY_TABLES or self.schema >= FIRST_HISTORY_SCHEMA]
 
     def _with_changes(self, table: Table) -> Table:
         if table.name == "objects":
@@ -151,25 +165,30 @@ class BackupFile(Struct, frozen=True):
         """Return the error for a malformed row."""
         return StorageError(f"{self.path} is damaged: a row of its table {table.name} cannot be read")
 
-    def load(self, connection: BoundedConnection, on_progress: Callable[[int], None]) -> None:
-        """Create and fill the tables in the current transaction, then migrate them to the newest schema.
-
-        `on_progress` receives the number of rows loaded so far.
-        """
+    def load(self, connection: BoundedConnection, on_progress: Callable[[str], None]) -> None:
+        """Create and fill the tables in the current transaction, then migrate them to the newest schema."""
         logging.getLogger("psycopg").setLevel(logging.ERROR)  # its warnings would leak row values
         apply_migrations(connection, upto=self.schema)
+        # Building an index from all rows takes a fraction of the time of updating it for each row.
+        indexes = connection.execute(READ_INDEXES, (self._own(LARGE_TABLES),)).fetchall()
+        for drop, _ in indexes:
+            connection.execute(drop)
         count = 0
         for table in self.tables():
             columns = sql.SQL(", ").join(map(sql.Identifier, table.columns))
             statement = sql.SQL("COPY {} ({}) FROM STDIN").format(sql.Identifier(table.name), columns)
             try:
                 with connection.cursor().copy(statement) as copy:
-                    for batch, rows in _batches(table.rows):
+                    for number, (batch, rows) in enumerate(_batches(table.rows)):
                         copy.write(batch)
                         count += rows
-                        on_progress(count)
+                        if number % PROGRESS_BATCHES == 0:
+                            on_progress(f"loading the backup: {count:,} rows")
             except psycopg.DataError:
                 raise self.unreadable(table) from None
+        for number, (_, create) in enumerate(indexes, 1):
+            on_progress(f"loading the backup: building index {number} of {len(indexes)}")
+            connection.execute(create)
         apply_migrations(connection, after=self.schema)
         create_version_table(connection)
 

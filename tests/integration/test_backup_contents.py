@@ -33,6 +33,7 @@ from connserver.storage.connection import Bounds, connect, major_version
 from connserver.storage.dump_programs import programs_for_server
 from connserver.storage.ownership import drop_tables
 from connserver.storage.schema import ensure_schema
+from connserver.storage.tables import own_tables
 from partition.interface.archive import archived_reserved_ids
 from partition.interface.objects import StoredPlugin
 from partition.kernel.system_objects import SystemObjects
@@ -291,3 +292,34 @@ def test_the_history_of_a_split_world_precedes_the_changes_after_a_restore(
     warnings: list[str] = []
     warn_of_unkept_history(ClusterConfig(), postgres, warnings.append)
     assert len(warnings) == history
+
+
+def test_a_loaded_backup_has_the_indexes_and_constraints_of_a_new_database(
+    postgres: str, tmp_path: Path
+) -> None:
+    query = """
+    SELECT indexdef FROM pg_indexes WHERE schemaname = current_schema()
+    UNION ALL SELECT concat(conrelid::regclass, ' ', conname, ' ', pg_get_constraintdef(oid))
+    FROM pg_constraint WHERE connamespace = current_schema()::regnamespace ORDER BY 1
+    """
+    ensure_schema(postgres, "old", 1)
+    backup = open_backup(dump(postgres, tmp_path / "backup"), tmp_path, "", ignore)
+    shown: list[str] = []
+    with connect(postgres, "test", Bounds()) as connection:
+        expected = connection.execute(query).fetchall()
+        drop_tables(connection)
+        load_as(postgres, backup, name="new", groups=1, cluster_id="c" * 16, on_progress=shown.append)
+        assert connection.execute(query).fetchall() == expected
+    assert shown[-1] == "loading the backup: building index 4 of 4"
+
+
+def test_a_backup_with_two_objects_of_one_id_is_not_loaded(postgres: str, tmp_path: Path) -> None:
+    ensure_schema(postgres, "old", 1)
+    with connect(postgres, "test", Bounds()) as connection:
+        connection.execute("ALTER TABLE objects DROP CONSTRAINT objects_pkey")
+        connection.execute("INSERT INTO objects VALUES (7, 'thing', 1, ''), (7, 'other', 1, '')")
+        backup = open_backup(dump(postgres, tmp_path / "backup"), tmp_path, "", ignore)
+        drop_tables(connection)
+        with pytest.raises(StorageError, match="objects_pkey"):
+            load_as(postgres, backup, name="new", groups=1, cluster_id="c" * 16, on_progress=ignore)
+        assert not own_tables(connection)

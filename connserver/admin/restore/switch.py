@@ -98,7 +98,7 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
             name=config.cluster.name,
             groups=order.initial_groups,
             cluster_id=order.cluster_id,
-            on_progress=lambda rows: progress.show(f"loading the backup: {rows:,} rows"),
+            on_progress=progress.show,
             replaces=database_owner(dsn) if journal.saved else _incomplete_id(order),
             layout=Groups(order.firsts),
             plugin_folders=folders_by_name(plugin.path for plugin in config.plugins),
