@@ -27,7 +27,7 @@ CHUNK_BYTES: Final = 64 << 10
 MAX_OPEN_FILES: Final = 64
 FAST: Final = 1
 COMPACT: Final = 6
-"""The compression levels of temporary files, and of those that are kept."""
+"""The compression levels of temporary or urgent files, and of all others."""
 
 Row: TypeAlias = tuple[int, str, int, bytes | None]
 """The columns of `objects`: oid, kind, schema and data. The data of a deleted object is None."""

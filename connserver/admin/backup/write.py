@@ -22,6 +22,7 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.last_copy import AWAIT_FAILOVER, REPAIR_ARCHIVE
 from connserver.errors import ClusterError, StorageError
+from connserver.storage.increment_file import COMPACT
 from connserver.storage.replacement import external_dsn, stored_replacement
 from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
@@ -262,10 +263,12 @@ def dump_database(
     on_progress: Callable[[int], None] = lambda written: None,
     *,
     history: bool = False,
+    level: int = COMPACT,
 ) -> None:
     """Write the cluster's tables in pg_dump's custom format. Raises ClusterError if that fails.
 
     `programs` is the directory of PostgreSQL's programs. `on_progress` receives the number of bytes written.
+    `level` is that of the gzip compression.
     """
     from psycopg.conninfo import make_conninfo
 
@@ -297,7 +300,14 @@ def dump_database(
     if parameters.get("sslrootcert") == "system" and authorities and programs_version(programs) < 16:
         parameters |= {"sslmode": "verify-full", "sslrootcert": authorities}  # it lacks the value "system"
     password = parameters.pop("password", "")  # other users can see the arguments of a program
-    arguments = ["-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)]
+    arguments = [
+        "-Fc",
+        f"--compress={level}",
+        "--strict-names",
+        *selection,
+        "-d",
+        make_conninfo(**parameters),
+    ]
     environment = dict(os.environ)
     if password:
         environment["PGPASSWORD"] = postgres.as_argument(password)

@@ -18,6 +18,7 @@ from connserver.admin.output_files import write_errors
 from connserver.admin.restore.journal import Journal, Order
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, StorageError
+from connserver.storage.increment_file import FAST
 from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
@@ -139,7 +140,8 @@ def _dump(
                     raise _LacksFacts
             refuse_refill(dsn)
             programs = programs_for_server(major, locations.storage_dir, progress.show)
-            dump_database(programs, dsn, stream, show_size, history=True)
+            # The game is down meanwhile, and the usual compression would take most of the dump's time.
+            dump_database(programs, dsn, stream, show_size, history=True, level=FAST)
     except _LacksFacts:
         raise ClusterError(
             "PostgreSQL was behind when the game stopped, and lacks its last payments, bans or other entries "
