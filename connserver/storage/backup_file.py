@@ -81,7 +81,8 @@ class Table(Struct, frozen=True):
     def values(self) -> Iterator[dict[str, str | None]]:
         """Yield each row as a dict of column name to string, with None for NULL."""
         for row in self.rows:
-            yield dict(zip(self.columns, map(decode_value, row[:-1].split(b"\t")), strict=True))
+            values = zip(self.columns, row[:-1].decode().split("\t"), strict=True)
+            yield {column: _unescape(value) if "\\" in value else value for column, value in values}
 
 
 class BackupFile(Struct, frozen=True):
@@ -334,9 +335,10 @@ def _encode_value(text: str) -> bytes:
     return text.replace("\\", "\\\\").translate(escapes).encode()
 
 
-def decode_value(value: bytes) -> str | None:
-    """Decode a value in COPY text format."""
-    if value == b"\\N":
+def _unescape(value: str) -> str | None:
+    """Decode a value in COPY text format that has a backslash."""
+    if value == r"\N":
         return None
-    text = value.decode()
-    return _escape.sub(lambda match: _ESCAPED.get(match[1], match[1]), text) if "\\" in text else text
+    if value.startswith(r"\\x") and "\\" not in value[2:]:  # the data of every object, so it must be fast
+        return value[1:]
+    return _escape.sub(lambda match: _ESCAPED.get(match[1], match[1]), value)

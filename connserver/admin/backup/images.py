@@ -6,22 +6,17 @@ not.
 
 from __future__ import annotations
 
-from binascii import unhexlify
 from collections.abc import Callable, Collection, Iterator
-from functools import lru_cache
-from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import from_bigint
 
 if TYPE_CHECKING:
-    from connserver.storage.backup_file import BackupFile, Table
+    from connserver.storage.backup_file import BackupFile
 
 PROGRESS_ROWS: Final = 10_000
 """The number of rows between progress reports."""
-HEX_PREFIX: Final = rb"\\x"
-"""Begins a `bytea` in the format `hex`. COPY has doubled the backslash."""
 
 
 def stored_images(
@@ -30,7 +25,14 @@ def stored_images(
     """Yield each image, or those of `kinds`, with its archive round: first `newer`, then `objects` as 0."""
     for table in backup.tables(("newer", "objects")):
         try:
-            yield from _decode_rows(table, lambda text: show(f"reading {backup.path.name}: {text}"), kinds)
+            for number, row in enumerate(table.values()):
+                if number % PROGRESS_ROWS == 0:
+                    show(f"reading {backup.path.name}: {number:,} rows of {table.name}")
+                kind, data = row["kind"] or "", row["data"]
+                if kinds is None or kind in kinds:
+                    stored = None if data is None else _decode_bytea(data)
+                    image = Image(from_bigint(int(row["oid"] or 0)), kind, int(row["schema"] or 0), stored)
+                    yield image, int(row.get("round") or 0)
         except ValueError:
             raise backup.unreadable(table) from None
 
@@ -48,35 +50,8 @@ def newest_images(
     yield from (image for _, image in newer.values())
 
 
-def _decode_rows(
-    table: Table, show: Callable[[str], None], kinds: Collection[str] | None
-) -> Iterator[tuple[Image, int]]:
-    """Raises ValueError for a malformed row. `Table.values` is too slow for every object of a game."""
-    from connserver.storage.backup_file import decode_value
-
-    select = itemgetter(*map(table.columns.index, ("oid", "kind", "schema", "data")))
-    round_column = table.columns.index("round") if table.name == "newer" else None
-    decode_kind = lru_cache(decode_value)
-    for number, row in enumerate(table.rows):
-        if number % PROGRESS_ROWS == 0:
-            show(f"{number:,} rows of {table.name}")
-        values = row[:-1].split(b"\t")
-        if len(values) != len(table.columns):
-            raise ValueError("the row has the wrong number of values")
-        oid, encoded_kind, schema, encoded_data = select(values)
-        kind = decode_kind(encoded_kind) or ""
-        if kinds is not None and kind not in kinds:
-            continue
-        if encoded_data.startswith(HEX_PREFIX):
-            data: bytes | None = unhexlify(encoded_data.removeprefix(HEX_PREFIX))
-        else:
-            data = _decode_escaped(decode_value(encoded_data))
-        round_ = 0 if round_column is None else int(values[round_column])
-        yield Image(from_bigint(int(oid)), kind, int(schema), data), round_
-
-
-def _decode_escaped(text: str | None) -> bytes | None:
-    """Decode NULL, or a `bytea` in the format `escape`."""
-    if text is None:
-        return None
+def _decode_bytea(text: str) -> bytes:
+    """Decode either format of `bytea_output`, which pg_dump leaves as the server has it."""
+    if text.startswith("\\x"):
+        return bytes.fromhex(text[2:])
     return text.encode("ascii").decode("unicode_escape").encode("latin-1")

@@ -300,14 +300,8 @@ def dump_database(
     if parameters.get("sslrootcert") == "system" and authorities and programs_version(programs) < 16:
         parameters |= {"sslmode": "verify-full", "sslrootcert": authorities}  # it lacks the value "system"
     password = parameters.pop("password", "")  # other users can see the arguments of a program
-    arguments = [
-        "-Fc",
-        f"--compress={level}",
-        "--strict-names",
-        *selection,
-        "-d",
-        make_conninfo(**parameters),
-    ]
+    options = ["-Fc", f"--compress={level}", "--strict-names"]
+    arguments = [*options, *selection, "-d", make_conninfo(**parameters)]
     environment = dict(os.environ)
     if password:
         environment["PGPASSWORD"] = postgres.as_argument(password)

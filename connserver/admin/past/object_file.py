@@ -23,9 +23,8 @@ LAST_ID: Final = (1 << 64) - 1
 BUCKET_SHIFT: Final = 56
 """An object's bucket is the first byte of its ID."""
 BUFFER_BYTES: Final = 16 << 20
-"""The memory in which images wait to be written."""
 IMAGE_BYTES: Final = 150
-"""The memory of an image, apart from its data."""
+"""What an image takes in the buffer, apart from its data."""
 
 _read_chunk: Final = record_reader(list[Image])
 
@@ -72,9 +71,8 @@ class ObjectFile:
         rows = self._database.execute(query, (first >> BUCKET_SHIFT, last >> BUCKET_SHIFT, *values))
         for _, bucket in groupby(rows, key=itemgetter(0)):
             images = (image for _, chunk in bucket for image in _read_chunk(chunk))
-            yield from sorted(
-                (image for image in images if first <= image.oid <= last), key=attrgetter("oid")
-            )
+            selected = (image for image in images if first <= image.oid <= last)
+            yield from sorted(selected, key=attrgetter("oid"))
 
 
 def _chunks(images: Iterable[Image]) -> Iterator[tuple[tuple[int, str], list[Image]]]:

@@ -31,10 +31,10 @@ def read(monkeypatch):
 
 def test_rounds_deletions_escapes_and_negative_ids_are_decoded(read):
     newer = [b"3\t7\tpet\t1\t\\N\n"]
-    objects = [b"-1\ta\\tb\t2\t\\\\x00ff\n", b"8\tpet\t1\t\\\\\\\\x41\n"]
+    objects = [b"-1\t\\\\x\\tb\t2\t\\\\x00ff\n", b"8\tpet\t1\t\\\\\\\\x41\n"]
     assert read(newer=newer, objects=objects) == [
         (Image(7, "pet", 1, None), 3),
-        (Image(2**64 - 1, "a\tb", 2, b"\x00\xff"), 0),
+        (Image(2**64 - 1, "\\x\tb", 2, b"\x00\xff"), 0),
         (Image(8, "pet", 1, b"\\x41"), 0),
     ]
 
