@@ -13,6 +13,8 @@ Prints a Markdown table. A cell has three times in seconds:
 * The CPU time of all other processes meanwhile: the cluster, PostgreSQL, the console and detached tasks.
 * The wall time, which is meaningful only if nothing else runs.
 
+With --only, `backup check` needs the row before it, which writes its file.
+
 It needs Linux. Avoid 12:00 UTC, when the game gives every player a gift.
 """
 
