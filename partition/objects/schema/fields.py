@@ -103,6 +103,11 @@ class FieldType:
     has_defaults: bool = False
     check_key: Check | None = None
 
+    @property
+    def has_any(self) -> bool:
+        """Whether some part of a value can have any type."""
+        return any(path.endswith(ANY_MEMBER) for path, _ in self.members)
+
     def accepts(self, value: Any) -> bool:
         """Whether a value has this type. Unlike `check`, it adds no defaults to the value."""
         try:

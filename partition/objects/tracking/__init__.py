@@ -5,7 +5,7 @@
   keep.
 * Objects hold plain values, and `decoded_fields` gives handlers their classes. Large `decoded_values` are
   kept, and `fingerprints` tell which of their items have changed.
-* `storing` and `stored_entries` build the new image. `moves` and `invisible_items` preserve what is stored in
-  a field although its type no longer declares it.
+* `storing` and `stored_entries` build the new image. `origins`, `moves` and `invisible_items` preserve what
+  is stored in a field although its type no longer declares it.
 * `copies` and `copied_values` stand in for a borrowed object, whose changes travel back as `edits`.
 """

@@ -1,11 +1,16 @@
-"""Keeps `msgspec.convert` from handing out the entries of a watched map unnoticed.
+"""Wraps the library functions that would otherwise take values out of tracked fields unnoticed.
 
-It reads a dict without calling its methods, and its result shares every value that needs no conversion. A
-change to such a value would be neither stored nor rolled back.
+* `msgspec.convert` reads a dict without calling its methods, and its result shares every value that needs no
+  conversion. A change to such a value would be neither stored nor rolled back.
+* `dataclasses.replace` and the module `copy` make new records, which would lack their originals' invisible
+  members.
 """
 
 from __future__ import annotations
 
+import copy
+import dataclasses
+from collections.abc import Callable
 from functools import cache, wraps
 from gc import get_referents
 from typing import Any
@@ -13,12 +18,13 @@ from typing import Any
 import msgspec
 
 from connserver.protocol.objects import Object
+from partition.objects.tracking.origins import note_copy
 from partition.objects.tracking.watched_maps import WatchedNestedMap
 
 
 @cache
 def install() -> None:
-    """Wrap the function in this process, before any plugin imports it."""
+    """Wrap the functions in this process, before any plugin imports them."""
     convert = msgspec.convert
 
     @wraps(convert)
@@ -27,6 +33,25 @@ def install() -> None:
         return convert(obj, *arguments, **options)
 
     msgspec.convert = convert_exposed
+    # The public functions call these, so it does not matter whether a plugin has imported them already.
+    copiers: list[tuple[dict[Any, Any], Any]] = [
+        (vars(dataclasses), "_replace"),
+        (vars(copy), "_reconstruct"),
+        (vars(copy).get("_deepcopy_dispatch", {}), dict),
+    ]
+    for table, name in copiers:
+        if name in table:
+            table[name] = _noting_copies(table[name])
+
+
+def _noting_copies(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def call(original: Any, /, *arguments: Any, **options: Any) -> Any:
+        result = function(original, *arguments, **options)
+        note_copy(original, result)
+        return result
+
+    return call
 
 
 def _expose(value: Any) -> None:

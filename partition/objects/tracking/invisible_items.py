@@ -33,7 +33,7 @@ class Item(Struct, eq=False):
     """The invisible `parts` of one item, by their locations inside it.
 
     `visible` and `stored` are its packed forms without and with them. In a map, `stored` begins with the
-    item's `key`. All three are unset until the item is packed. `paths` is a cache of `moves`.
+    item's `key`. All three are unset until the item is packed. `paths` is a cache of `origins`.
     """
 
     parts: dict[Steps, Part]
@@ -152,7 +152,13 @@ def _packed_item(field: Field, location: Steps, value: Any, parts: dict[Steps, P
         for step in reversed(location):
             alone = {step: alone} if isinstance(step, str) else [alone]
         plain, found = field.adapted(alone)
-        parts = {part.steps[len(location) :]: part for part in found}
+        hidden = {part.steps[len(location) :]: part for part in found}
+        if not hidden.keys() >= parts.keys() and field.type.has_any:
+            # A value of any type hides nothing, so plugins and clients would see undeclared members.
+            return _packed_item(
+                field, location, value, {steps: parts[steps] for steps in parts if steps in hidden}
+            )
+        parts = hidden
         visible = _pack(values_at(plain, len(location))[0])
     key = _key(location)
     return Item(parts, key, visible, stored if key is None else _pack(key) + stored)

@@ -1,10 +1,12 @@
 """Invisible members follow their records through random handlers, and only the used items are converted."""
 
-from dataclasses import dataclass
+from copy import deepcopy
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any, NotRequired, TypedDict
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -12,6 +14,7 @@ import pytest
 from connserver import Context, Object, Plugin, Refused, shared
 from connserver.protocol.plain_values import to_plain
 from connserver.testing import TestWorld
+from partition.objects.tracking import invisible_items
 from tests.support.tracing import count_calls
 from tests.unit.partition.stages import Stage, begin, commit
 
@@ -146,6 +149,10 @@ def act(players, build, action, source, target, serial):
         add(container, key, build(name=f"new {serial}", count=0), serial)
     elif action == "replace":
         container[key] = build(name=f"new {serial}", count=0)
+    elif action == "copy":
+        record = container[key]
+        if build is not dict:  # in the model, the copy is the same record
+            container[key] = deepcopy(record) if serial % 2 or build is Row else replace(record)
     elif action == "scan" and isinstance(container, dict):
         assert all(container.values())
     elif action == "rebuild":
@@ -156,7 +163,19 @@ def act(players, build, action, source, target, serial):
         owner.first, other.second = other.second, owner.first
 
 
-ACTIONS = ["change", "swap", "move", "duplicate", "delete", "add", "replace", "scan", "rebuild", "exchange"]
+ACTIONS = [
+    "change",
+    "swap",
+    "move",
+    "duplicate",
+    "delete",
+    "add",
+    "replace",
+    "copy",
+    "scan",
+    "rebuild",
+    "exchange",
+]
 
 
 def all_places(models):
@@ -179,13 +198,15 @@ def play(originals, r, step):
         now = all_places(models)
         source, target = r.choices(list(now), k=2)
         action = r.choice(ACTIONS)
+        if action == "copy" and sum(record is now[source] for record in now.values()) > 1:
+            continue  # the model could not tell the copy from the other reference
         if action != "duplicate" or "charge" in now[source]:  # an equal record could inherit a lost member
             actions.append((action, source, target, 1_000 + 10 * step + number))
             act(models, dict, *actions[-1])
     now = all_places(models)
-    present = {(*place[:2], id(record)) for place, record in now.items()}
+    present = set(map(id, now.values()))
     for place, record in before.items():
-        has_left = "charge" in record and (*place[:2], id(record)) not in present
+        has_left = "charge" in record and id(record) not in present
         if has_left and place in now and "charge" not in now[place]:
             if now[place]["name"] not in {f"new {action[-1]}" for action in actions}:
                 return play(originals, r, step)  # whether an older record inherits the member is not defined
@@ -323,6 +344,79 @@ def test_records_that_look_alike_change_places_during_a_scan(shape, record):
     world, (ann, bob), _ = rolled_back(shape, record, [swap], size=60)
     ann.call("game.run", other=bob)
     assert [each.get("charge") for _, each in places(stored(world, ann)["first"])][:3] == [None, 2, 1]
+
+
+@pytest.mark.parametrize("record", [Row, Item])
+def test_a_swap_between_players_copies_no_member(record):
+    def swap(run):
+        run.me.first["k1"], run.other.first["k1"] = run.other.first["k1"], run.me.first["k1"]
+
+    world, (ann, bob), _ = rolled_back("map", record, [swap])
+    ann.call("game.run", other=bob)
+    assert [stored(world, each)["first"]["k1"].get("charge") for each in (ann, bob)] == [None, 1]
+
+
+@pytest.mark.parametrize("copy", [deepcopy, replace, lambda record: replace(replace(record))])
+def test_copies_keep_their_members_in_another_order_and_in_a_new_object(copy):
+    def rearrange(run):
+        run.me.first = [copy(record) for record in reversed(run.me.first)]
+        return run.ctx.objects.create(run.chest, items=[copy(run.me.first.pop(0))]).ref
+
+    world, (ann, bob), models = rolled_back("list", Item, [rearrange])
+    chest = ann.call("game.run", other=bob)["result"]
+    assert stored(world, chest)["items"] + stored(world, ann)["first"] == models[0].first[::-1]
+
+
+def test_a_record_passes_through_an_object_that_the_handler_deletes_again():
+    def pass_on(run):
+        chest = run.ctx.objects.create(run.chest, items=[run.me.first.pop(1)])
+        run.me.second.append(chest.items.pop())
+        run.ctx.objects.delete(chest)
+
+    world, (ann, bob), _ = rolled_back("list", Item, [pass_on])
+    ann.call("game.run", other=bob)
+    assert stored(world, ann)["second"][-1]["charge"] == 1
+
+
+def test_a_value_of_any_type_gets_no_members():
+    def upgrade(run):
+        run.me.notes.append({"gift": run.me.first[1]})
+        run.me.first[1] = {**run.me.first[1], "count": 1}
+
+    world, (ann, bob), _ = rolled_back("list", Row, [upgrade])
+    ann.call("game.run", other=bob)
+    assert stored(world, ann)["first"][1] == {"name": "ring", "count": 1, "charge": 1}
+    assert ann.shared()["notes"] == stored(world, ann)["notes"] == [{"gift": {"name": "ring", "count": 0}}]
+    world.check()
+
+
+def test_a_new_entry_does_not_inherit_through_an_equal_record_inside_it():
+    def sell_and_buy(run):
+        del run.me.first["k1"]
+        run.me.first["bought"] = {"content": {"name": "ring", "count": 0}}
+
+    world, (ann, bob), _ = rolled_back("boxes", Row, [sell_and_buy])
+    ann.call("game.run", other=bob)
+    assert "charge" not in stored(world, ann)["first"]["bought"]["content"]
+
+
+def test_a_scan_does_not_convert_the_items_with_nested_members():
+    stage, converted = Stage(game("boxes", Charged)), []
+    commit(stage, lambda player: setattr(player, "first", SHAPES["boxes"][1](charged(100))))
+    stage = Stage(game("boxes", Row), store=stage.store)
+
+    def scan(player):
+        for key, box in player.first.items():
+            box["content"]["count"] += key == "k1"
+
+    commit(stage, scan)
+    pack = invisible_items._packed_item
+    with patch.object(
+        invisible_items, "_packed_item", lambda *each: (converted.append(each), pack(*each))[1]
+    ):
+        commit(stage, scan)
+    fields = Stage(game("boxes", Charged), store=stage.store).stored()
+    assert len(converted) == 1 and fields["first"]["k1"]["content"] == charged(2)[1] | {"count": 2}
 
 
 def test_a_deleted_record_does_not_give_its_members_to_one_that_was_not_used():
