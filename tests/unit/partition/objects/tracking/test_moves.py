@@ -60,6 +60,10 @@ SHAPES = {
         lambda record: dict[str, dict[str, record]],
         lambda records: {f"k{n}": {f"k{m}": r for m, r in enumerate(records[n::2])} for n in range(2)},
     ),
+    "crates": (
+        lambda record: list[TypedDict("Crate", {"records": list[record]})],
+        lambda records: [{"records": records[n::3]} for n in range(3 if records else 0)],
+    ),
     "boxes": (boxed, lambda records: {f"k{n}": {"content": r} for n, r in enumerate(records)}),
 }
 FIELDS = ("first", "second")
@@ -417,6 +421,17 @@ def test_a_scan_does_not_convert_the_items_with_nested_members():
         commit(stage, scan)
     fields = Stage(game("boxes", Charged), store=stage.store).stored()
     assert len(converted) == 1 and fields["first"]["k1"]["content"] == charged(2)[1] | {"count": 2}
+
+
+def test_nested_records_keep_their_members_when_their_list_grows_or_is_shared():
+    def rearrange(run):
+        run.me.first[1]["records"].append({"name": "new", "count": 0})
+        run.me.second[0]["records"].append(run.me.first[2]["records"][0])
+
+    world, (ann, bob), models = rolled_back("crates", Row, [rearrange])
+    ann.call("game.run", other=bob)
+    assert stored(world, ann)["first"][1]["records"][:-1] == models[0].first[1]["records"]
+    assert stored(world, ann)["second"][0]["records"][-1]["charge"] == 2
 
 
 def test_a_deleted_record_does_not_give_its_members_to_one_that_was_not_used():
