@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
+from math import inf
 from sys import getrefcount
 from typing import Any, Protocol
 
@@ -28,6 +29,10 @@ IDLE_OBJECT_BYTES = 64 << 10
 """A larger object stays live when it is idle, because players would notice the time that loading it takes."""
 KEPT_IDLE_BYTES = 1 << 20
 """The total stored size of the large idle objects that stay live. They take up to 30 times as much memory."""
+OLDEST_FIRST_EVERY = 8
+"""One in this many calls of `drop_live` begins with the oldest objects, whose players may have just left."""
+MIN_STORED_BYTES = 64
+"""A smaller or packed object counts as this size, for the memory that every live object takes."""
 
 
 class Snapshots(Protocol):
@@ -57,6 +62,7 @@ class LiveObjects:
         """The stored sizes of the large idle objects that stay live, least recently used first."""
         self._evicted: set[int] = set()
         """The objects that `drop_live` has dropped. Those that are live again are evidently in use."""
+        self._drop_count = 0
         self.on_load: Callable[[int], None] | None = None
         """Called with the stored size of each object that becomes live."""
         self._kinds = Kinds()
@@ -204,18 +210,39 @@ class LiveObjects:
             self._live = dict(self._live)  # a dictionary never shrinks by itself
         return bool(self._idle or self._kept_idle)
 
-    def drop_live(self, *, keep_reloaded: bool = False) -> None:
-        """Drop the live objects that can be loaded again and that nothing holds, such as a transaction.
+    def drop_live(self, size: float = inf, *, keep_reloaded: int = 0) -> bool:
+        """Drop live objects with about this total stored size, and return whether more may remain.
 
-        `keep_reloaded` prevents thrashing: it spares the objects that were used again after an earlier call.
+        Idle objects go first, and then the most recently loaded. Dropping the least recently used would make
+        every call load its object when more players take turns than fit. Objects that were used again after
+        an earlier call are spared, up to a total stored size of `keep_reloaded`.
         """
         self._retired.clear()
-        for oid in list(self._live):
-            is_held = getrefcount(self._live[oid]) > 2  # the dictionary and the argument
-            is_spared = keep_reloaded and oid in self._evicted
-            if not is_held and not is_spared and self._can_drop(oid):
-                del self._live[oid]
-                self._evicted.add(oid)
+        kept = set()
+        for oid in filter(self._evicted.__contains__, self._live):
+            keep_reloaded -= self._stored_size(oid)
+            if keep_reloaded < 0:
+                break
+            kept.add(oid)
+        self._drop_count += 1
+        by_age = list(self._live)
+        if self._drop_count % OLDEST_FIRST_EVERY:
+            by_age.reverse()
+        for oid in chain(self._kept_idle, self._idle, by_age):
+            if oid in kept or oid not in self._live:
+                continue
+            # A transaction may hold the object. The dictionary and the argument are two references.
+            if getrefcount(self._live[oid]) > 2 or not self._can_drop(oid):
+                continue
+            del self._live[oid]
+            self._evicted.add(oid)
+            size -= self._stored_size(oid)
+            if size <= 0:
+                return True
+        return False
+
+    def _stored_size(self, oid: int) -> int:
+        return max(self._images.unpacked_size(oid), MIN_STORED_BYTES)
 
     def _can_drop(self, oid: int) -> bool:
         """Whether a live object can be loaded again as it is."""

@@ -9,7 +9,7 @@ that each stage leaves room for the next:
 4. small changes, small messages and logins, in the *overdraft* that the process has beyond its limit.
 
 Reads, deletions and changes that add nothing continue, and the rest of the overdraft lets a worker restart.
-Before anything is refused, the worker frees what it can load again.
+Live objects are a cache: the worker unloads as many as it must to stay below the first stage.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ MEASURE_SHARE = 64
 """Memory is measured again when the store has changed by the reserve divided by this."""
 SMALL_BYTES = 256
 """A call that adds no record and at most this much is ordinary play, which a full group keeps serving."""
+LARGE_BYTES = 4096
+"""A call that adds more than this is a large write, for which Python's empty pools are of no use."""
 LIVE_FACTOR = 30
 """A live object takes up to this many times its stored size, with its baselines and decoded values."""
 RECORD_BYTES = 256
@@ -56,24 +58,35 @@ class MemoryLimitReached(ClientError):
 
 
 class MemoryLimit:
-    """The limit of a worker process. `used()` measures its memory; `what` names the worker in errors."""
+    """The limit of a worker process. `what` names the worker in errors.
 
-    def __init__(self, limit: int, used: Callable[[], int], what: str) -> None:
+    `allocated()` measures the memory of the process, and `empty_pools()` returns the part of it that Python
+    keeps for small objects. That part is not in use, because sessions and live objects reuse it.
+    """
+
+    def __init__(
+        self, limit: int, allocated: Callable[[], int], what: str, empty_pools: Callable[[], int] = lambda: 0
+    ) -> None:
         self.limit = limit
-        self.free_idle: Callable[[], None] = lambda: None
-        """Frees what can be loaded again. It may be called while a transaction commits."""
+        self.free_idle: Callable[[int], bool] = lambda size: False
+        """Frees about this many bytes, and returns whether more may remain. A commit may be in progress."""
         self._reserve = limit // MEMORY_RESERVE_SHARE
         self._overdraft = overdraft(limit)
         self._reuse_limit = limit + self._overdraft // 8
         """Deleted data can be replaced up to here. If its memory is reused, the process does not grow."""
-        self._measure = used
+        self._step = self._reserve // 8
+        """Live objects are unloaded in steps of this size, which keeps the pauses short."""
+        self._unload_above = limit - self._reserve - self._step
+        self._measure = allocated
+        self._empty_pools = empty_pools
         self._worker = what
-        self._used = used()
+        self._allocated = allocated()
+        self._used = self._allocated
         self._changed = 0
         """The estimated memory of the changes since the last measurement."""
         self._has_refused = False
         self._freed_at = 0
-        """The least memory in use since `free_idle` last ran; 0 before its first run."""
+        """The least memory in use since `free_idle` ran out of objects; 0 if it has not."""
         self._largest = 0
         """The peak total size of all images near the limit. That much memory remains available to them."""
         self._most_sessions = MIN_SESSIONS
@@ -82,7 +95,13 @@ class MemoryLimit:
 
     def measure(self) -> int:
         """Measure and return the memory in use."""
-        self._used, self._changed = self._measure(), 0
+        self._allocated = self._measure()
+        reusable = self._empty_pools()
+        if self._allocated > self.limit + self._overdraft * 5 // 8:
+            # Small writes also add up outside the pools. They must stop before the overdraft is gone.
+            reusable = min(reusable, self._overdraft // 2)
+        self._used = self._allocated - reusable
+        self._changed = 0
         self._freed_at = min(self._freed_at, self._used)
         if not self.is_near:
             self._has_refused = False
@@ -119,31 +138,37 @@ class MemoryLimit:
 
     @property
     def is_near(self) -> bool:
-        """Whether less than twice the reserve is left."""
-        return self._used > self.limit - 2 * self._reserve
+        """Whether less than twice the reserve is left, or the limit is exceeded if empty pools count."""
+        return self._used > self.limit - 2 * self._reserve or self._allocated > self.limit
 
     def make_room(self) -> int:
-        """Like `measure`, but first free idle memory if the limit is reached."""
+        """Like `measure`, but first unload the live objects that do not fit."""
         self.measure()
-        if self.is_reached:
-            self._free()
+        self._free()
         return self._used
 
-    def _free(self) -> None:
-        """Call `free_idle`, unless memory use has hardly grown since the last call."""
+    def _free(self, needed: int = 0) -> None:
+        """Call `free_idle` until `needed` bytes and another step fit."""
+        if self._used + needed <= self._unload_above:
+            return
         # An overdrawn worker drops even the objects in use, so loading those again must not count as growth.
-        step = self._reserve // (2 if self.is_overdrawn else 8)
-        if self._used > self._freed_at + step:
-            self.free_idle()
-            self._freed_at = self.measure()
+        min_growth = self._reserve // 2 if self.is_overdrawn else self._step
+        if self._used <= self._freed_at + min_growth:
+            return
+        size = self._step
+        has_more = True
+        while has_more and self._used + needed > self._unload_above - self._step:
+            has_more = self.free_idle(size)
+            self.measure()
+            size += size // 2  # many objects take far less than their estimate
+        self._freed_at = 0 if has_more else self._used
 
     def add_loaded(self, size: int) -> bool:
         """Count an object of this stored size that has become live. Returns whether to call `make_room`."""
+        threshold = max(self._unload_above - self._used, self._step)
+        before = self._changed
         self._changed += LIVE_FACTOR * size
-        if self._changed <= max(self.limit - self._reserve - self._used, self._reserve // 8):
-            return False
-        self._changed = 0  # one measurement will do for all objects of this event
-        return True
+        return self._changed // threshold > before // threshold
 
     def has_room(self, stored: int) -> bool:
         """Whether the server's own objects may grow: the reserve is untouched, or deletions have freed
@@ -154,8 +179,9 @@ class MemoryLimit:
         if abs(stored - self._measured_at) > self._reserve // MEASURE_SHARE:
             self._measured_at = stored
             self.measure()
-        if self.limit - self._used <= self._reserve:
-            self._free()
+        elif self._changed > self._step:
+            self.measure()  # one event may handle many reads, each of which loads an object
+        self._free()
         return self._has_freed(stored) or self.limit - self._used > self._reserve
 
     @property
@@ -165,7 +191,8 @@ class MemoryLimit:
 
     def admits_buffer(self, size: int) -> bool:
         """Whether bulk work may add to a buffer of this size, or must wait until it has drained."""
-        return size <= max((self.limit - self._used) // 4, self._overdraft // 8)
+        rest = min(self.limit - self._used, self.limit + self._overdraft - self._allocated)
+        return size <= max(rest // 4, self._overdraft // 8)
 
     def admits_sessions(self, count: int) -> bool:
         """Whether a session can be added to `count`. New sessions reuse the memory of ended ones."""
@@ -193,13 +220,13 @@ class MemoryLimit:
             self._largest = stored
         needed = COPIES * (demand.written + RECORD_BYTES * demand.records)
         self._changed += needed
-        if self._used + self._changed <= self.limit - self._reserve:
+        if self._allocated + self._changed <= self._unload_above:
             return
         if self._changed > self._reserve // MEASURE_SHARE:
-            self.measure()
+            self.make_room()
         if self._fits(demand, needed, self._largest - stored, begun):
             return
-        self._free()
+        self._free(needed)
         if not self._fits(demand, needed, self._largest - stored, begun):
             if demand.records and demand.written < RECORD_BYTES * demand.records:
                 raise self.refusal("new objects, timers or jobs")
@@ -207,6 +234,9 @@ class MemoryLimit:
 
     def _fits(self, demand: Demand, needed: int, freed: int, begun: bool) -> bool:
         rest, growth = self.limit - self._used, demand.growth + RECORD_BYTES * demand.records
+        is_large = growth > max(freed, LARGE_BYTES)
+        if self._allocated + needed > self.limit + self._overdraft // (2 if is_large else 1):
+            return False
         if rest - needed > self._reserve:
             return True
         if growth <= 0 or (growth <= SMALL_BYTES and not demand.records and not self.is_overdrawn):

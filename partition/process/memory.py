@@ -51,9 +51,6 @@ class ProcessMemory:
 
     The heap rarely shrinks after a deletion. Near the limit, its free pages are therefore returned to the
     system and not counted. Otherwise a full worker would stay full until it restarts.
-
-    Python's empty pools cannot be returned, but the next objects reuse them. They are not counted either, up
-    to half of the overdraft: they stay resident, so large values would need memory in addition to them.
     """
 
     def __init__(self, mebibytes: int, what: str) -> None:
@@ -68,8 +65,9 @@ class ProcessMemory:
         """The bytes of heap that the system has got back, but that `system.used_memory` still counts."""
         self._free_after_trim = 0
         """The smallest free heap since the last trim, in bytes; 0 before a trim, and far from the limit."""
-        self._reusable = 0
-        """The bytes of Python's empty pools that are not counted."""
+        self._empty_pools = 0
+        """The bytes of Python's empty pools; 0 far from the limit."""
+        self._used_at_check = 0
         self._collect_at = 0.0
         """The monotonic time from which `collect` may run the garbage collector again."""
         self._check_at = 0.0
@@ -80,19 +78,22 @@ class ProcessMemory:
             allowed = self._ceiling = system.set_memory_limit(wanted + overdraft(wanted))
             if allowed != wanted + overdraft(wanted):  # the system allows this process less
                 self._limit = allowed - overdraft(allowed)
-            self.admission = MemoryLimit(self._limit, self._measure, what)
+            self.admission = MemoryLimit(self._limit, self._measure, what, lambda: self._empty_pools)
 
     def _measure(self) -> int:
         """Return the bytes that count against the limit. Near the limit, this may also trim the heap."""
         used = system.used_memory()
         now = time.monotonic()
         is_far_from_limit = used < self._ceiling // 2
+        has_grown = used > self._used_at_check + TRIM_BYTES  # the pools may have been filled first
         if is_far_from_limit:
-            self._returned = self._free_after_trim = self._reusable = 0
-        elif now >= self._check_at:
+            self._returned = self._free_after_trim = self._empty_pools = 0
+        elif now >= self._check_at or has_grown:
             cpu_before_s = time.thread_time()
             free = system.free_heap()
-            self._reusable = self._reusable_pools(used)
+            is_near_limit = used > self._limit - 2 * self._limit // MEMORY_RESERVE_SHARE
+            self._empty_pools = system.free_pools() if is_near_limit else 0
+            self._used_at_check = used
             check_cost_s = time.thread_time() - cpu_before_s
             self._check_at = now + check_cost_s / HEAP_CHECK_SHARE
             # If the free heap has shrunk, trimmed pages may be in use again.
@@ -106,15 +107,14 @@ class ProcessMemory:
             if self._free_after_trim:
                 not_resident = max(used - system.resident_memory(), 0)
                 self._returned = min(self._free_after_trim, not_resident)
-        return used - self._returned - self._reusable
+        return used - self._returned
 
-    def _reusable_pools(self, used: int) -> int:
-        is_near_limit = used > self._limit - 2 * self._limit // MEMORY_RESERVE_SHARE
-        return min(system.free_pools(), overdraft(self._limit) // 2) if is_near_limit else 0
+    def expire_measurement(self) -> None:
+        """Have the next measurement find all free memory."""
+        self._check_at = 0.0
 
     def collect(self) -> None:
-        """Free the cycles in dropped objects, and have the next measurement find all free memory."""
-        self._check_at = 0.0
+        """Free the cycles in dropped objects, unless collections have taken too much time."""
         if time.monotonic() >= self._collect_at:
             cpu_before_s = time.thread_time()
             gc.collect()

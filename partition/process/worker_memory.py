@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from connserver.limits import MEMORY_RESERVE_SHARE
 from connserver.runtime.process import Lifeline
 from connserver.storage.ownership import ArchiveAccess
+from partition.objects.memory import LIVE_FACTOR
 from partition.process.load_guard import LoadGuard
 from partition.process.memory import FREE_DELAY_S, ProcessMemory
 from partition.serving.backup import Backup
@@ -29,14 +31,22 @@ class WorkerMemory:
         self._backup = backup
         self._process = process
         self._load_guard: LoadGuard | None = None
+        self._live_count = 0
+        """The number of live objects at the last `update`."""
         if self.admission is not None:
             self.admission.free_idle = self._free_idle
 
-    def _free_idle(self) -> None:
+    def _free_idle(self, size: int) -> bool:
         assert self.admission is not None and self._process is not None
-        if (backup := self._backup()) is not None:
-            backup.store.drop_live(keep_reloaded=not self.admission.is_overdrawn)
-            self._process.collect()
+        if (backup := self._backup()) is None:
+            return False
+        # A worker that is full of stored data would otherwise load an object for every call.
+        kept = 0 if self.admission.is_overdrawn else self.admission.limit // MEMORY_RESERVE_SHARE
+        has_more = backup.store.drop_live(size // LIVE_FACTOR, keep_reloaded=kept // LIVE_FACTOR)
+        if not has_more:
+            self._process.collect()  # only now, because it pauses for as long as it visits live objects
+        self._process.expire_measurement()
+        return has_more
 
     def _on_load(self, size: int) -> None:
         """Reads are never refused, and can fill the worker with live objects before the next `update`."""
@@ -68,12 +78,15 @@ class WorkerMemory:
 
     def update(self, *, is_primary: bool) -> None:
         """Call this about once a second."""
+        if self._process is None:
+            return
         if self.admission is not None:
             self.admission.make_room()
             if (backup := self._backup()) is not None:
                 backup.store.on_load = self._on_load
-        if self._process is None:
-            return
+                if self.admission.is_reached and backup.store.live_count < self._live_count * 7 // 8:
+                    self._process.collect()  # the idle objects that were dropped may have cycles
+                self._live_count = backup.store.live_count
         if self._load_guard is not None:
             return  # it has set a higher limit for the time of loading
         self._process.update_limit()

@@ -48,12 +48,18 @@ class Machine:
 
     def __init__(self) -> None:
         self.used = 100 * MIB
-        self.memory = MemoryLimit(LIMIT, lambda: self.used, "group 3")
+        self.empty_pools = 0
+        self.memory = MemoryLimit(LIMIT, lambda: self.used, "group 3", lambda: self.empty_pools)
 
     def use(self, mebibytes: int) -> None:
         """Set the memory in use, and measure it as the worker does once a second."""
         self.used = mebibytes * MIB
         self.memory.measure()
+
+    def free(self, size: int) -> bool:
+        """Unload objects, of which there are enough."""
+        self.used -= size
+        return True
 
 
 def fits(memory: MemoryLimit, size: int, growth: int | None = None, **more: Any) -> bool:
@@ -118,11 +124,50 @@ def test_memory_freed_by_deletions_can_be_reused(used: int) -> None:
 def test_memory_is_freed_once_until_more_is_used() -> None:
     machine = Machine()
     freed_at = []
-    machine.memory.free_idle = lambda: freed_at.append(machine.used // MIB)
+
+    def free_nothing(size: int) -> bool:
+        freed_at.append(machine.used // MIB)
+        return False
+
+    machine.memory.free_idle = free_nothing
     for used in (220, 230, 230, 231, 240, 226, 232, 275, 285, 292):
         machine.used = used * MIB
         machine.memory.make_room()
     assert freed_at == [230, 240, 232, 275, 292]
+
+
+def test_only_the_memory_that_does_not_fit_is_freed() -> None:
+    machine = Machine()
+    machine.memory.free_idle = machine.free
+    for _ in range(2):
+        machine.use(222)
+        assert 210 * MIB < machine.memory.make_room() <= 216 * MIB
+
+
+def test_loaded_objects_are_measured_before_the_next_request() -> None:
+    machine = Machine()
+    machine.memory.free_idle = machine.free
+    machine.use(215)
+    machine.used += 15 * MIB
+    machine.memory.add_loaded(MIB // 2)
+    assert machine.memory.has_room(0)
+    assert machine.used < 220 * MIB
+
+
+@pytest.mark.parametrize(
+    ("allocated", "admits_large_writes", "admits_users"),
+    [(280, True, True), (290, False, True), (297, False, False)],
+)
+def test_empty_pools_are_free_while_the_overdraft_has_room(
+    allocated: int, admits_large_writes: bool, admits_users: bool
+) -> None:
+    machine = Machine()
+    machine.empty_pools = 150 * MIB
+    machine.use(allocated)
+    assert machine.memory.is_near
+    assert machine.memory.has_room(10 * MIB) is admits_users
+    assert fits(machine.memory, 100_000) is admits_large_writes
+    assert fits(machine.memory, 100_000, growth=10)
 
 
 @pytest.mark.parametrize(
@@ -131,14 +176,14 @@ def test_memory_is_freed_once_until_more_is_used() -> None:
         lambda memory: fits(memory, MIB),
         lambda memory: memory.has_room(0),
         lambda memory: not memory.is_nearly_exhausted(),
-        lambda memory: memory.spare() > 100 * MIB,
+        lambda memory: memory.spare() > 20 * MIB,
     ],
     ids=["write", "new user", "search index", "reload"],
 )
 def test_idle_memory_is_freed_before_a_refusal(is_admitted: Callable[[MemoryLimit], bool]) -> None:
     machine = Machine()
     machine.use(245)
-    machine.memory.free_idle = lambda: setattr(machine, "used", 100 * MIB)
+    machine.memory.free_idle = machine.free
     assert is_admitted(machine.memory)
     assert not machine.memory.is_reached
 
@@ -148,10 +193,10 @@ def test_freeing_memory_for_a_call_keeps_its_objects() -> None:
     stage = Stage(plugin, memory=machine.memory)
     ann = id(stage.store.live(ANN))
 
-    def free_idle() -> None:
+    def free_idle(size: int) -> bool:
         stage.store.drop_live()
         assert id(stage.store.already_live(ANN)) == ann
-        machine.used = 100 * MIB
+        return machine.free(size)
 
     machine.use(230)
     machine.memory.free_idle = free_idle

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import subprocess
 import sys
-from collections import Counter
 from dataclasses import dataclass
 from functools import cached_property
 from math import inf
@@ -112,6 +111,14 @@ class Worker:
         assert outcome.error is None, (name, outcome.error)
         self.loop.run(0)
 
+    def take_turns(self, names: list[str]) -> int:
+        """Make a call for each player, and return how many of them had to be loaded."""
+        loads = 0
+        for name in names:
+            loads += self.store.already_live(named_id("user", name)) is None
+            self.call(name, "look")
+        return loads
+
     def add_players(self, count: int) -> list[str]:
         """Store players with full bags, which are not live."""
         self.call("first", "fill")
@@ -150,16 +157,41 @@ def small_objects_with_cycles(worker: Worker) -> None:
     assert not worker.limit.is_reached
 
 
+def departed_players_with_cycles(worker: Worker) -> None:
+    gc.set_threshold(0)
+    for number in 3 * list(range(24)):
+        worker.call(f"player{number}", "play")
+        worker.wait(number % 4 == 0)
+    assert worker.limit.is_reached, "objects that were loaded again are spared"
+    worker.wait(2 * IDLE_S + 1)
+    assert not worker.limit.is_reached
+
+
 def active_players_that_do_not_fit(worker: Worker) -> None:
-    names = worker.add_players(24)
-    loads = Counter[str]()
-    for _ in range(6):
-        for name in names:
-            loads[name] += worker.store.already_live(named_id("user", name)) is None
-            worker.call(name, "look")
-        worker.wait(IDLE_S / 2)
+    names = worker.add_players(44)
+    worker.take_turns(names[:20])  # these players leave, and their objects are not idle yet
+    loads = [worker.take_turns(names[20:]) for _ in range(10)]
+    assert 0 < loads[-1] <= 16, loads
+    assert worker.limit.is_near, "the alert is raised"
+    worker.call("newcomer", "fill")
+
+
+def active_players_of_a_full_worker(worker: Worker) -> None:
+    names = worker.add_players(8)
+    _stored = bytearray(50 * MIB)
+    worker.wait(1)
+    loads = [worker.take_turns(names) for _ in range(4)]
     assert worker.limit.is_reached
-    assert max(loads.values()) == 2
+    assert loads[-1] == 0, loads
+
+
+def one_call_that_loads_more_than_fits(worker: Worker) -> None:
+    held = [worker.store.live(named_id("user", name)) for name in worker.add_players(140)]
+    survivors = [player.bag[0] for player in held]  # type: ignore[union-attr]
+    del held
+    worker.wait(1)
+    assert system.used_memory() > 260 * MIB, f"{len(survivors)} items keep the arenas allocated"
+    worker.call("newcomer", "fill")
 
 
 @pytest.mark.parametrize(
@@ -169,27 +201,12 @@ def active_players_that_do_not_fit(worker: Worker) -> None:
         one_read_of_every_player,
         repeated_reads_of_more_players_than_fit,
         small_objects_with_cycles,
+        departed_players_with_cycles,
         active_players_that_do_not_fit,
+        active_players_of_a_full_worker,
+        one_call_that_loads_more_than_fits,
     ],
 )
 def test_live_objects_make_room(scenario: Any) -> None:
     program = f"from {__name__} import *; {scenario.__name__}(Worker())"
     subprocess.run([sys.executable, "-c", program], check=True, cwd=ROOT)
-
-
-EMPTY_POOLS = """
-from connserver import system
-from partition.process.memory import ProcessMemory
-memory = ProcessMemory(256, "group 0")
-objects = [bytes(400) for _ in range(450_000)]
-full = memory.admission.measure()
-objects = objects[::1000]  # these keep every arena allocated
-memory.collect()
-print(system.free_pools() >> 20, full - memory.admission.measure() >> 20)
-"""
-
-
-def test_empty_pools_count_as_free_up_to_half_of_the_overdraft() -> None:
-    empty, freed = map(int, subprocess.check_output([sys.executable, "-c", EMPTY_POOLS]).split())
-    assert empty > 150
-    assert 30 <= freed <= 40
