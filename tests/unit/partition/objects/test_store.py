@@ -337,6 +337,26 @@ def test_a_large_object_that_had_to_make_room_does_not_stay_live_when_idle(store
     assert store.live_count == 0
 
 
+def test_idle_objects_make_room_first_and_then_the_newest(store: Store) -> None:
+    store.load([image(number) for number in range(1, 5)])
+    store.live(oid(1))
+    store.mark_idle()
+    for number in (2, 3, 4):
+        store.live(oid(number))
+    for remaining in ([2, 3, 4], [2, 3], [2]):
+        assert store.drop_live(1)
+        assert [number for number in range(1, 5) if store.already_live(oid(number))] == remaining
+
+
+def test_an_old_object_makes_room_eventually_although_it_is_not_idle_yet(store: Store) -> None:
+    store.load([image(1), image(2)])
+    store.live(oid(1))
+    for _ in range(8):
+        store.live(oid(2))
+        store.drop_live(1)
+    assert store.already_live(oid(1)) is None
+
+
 def test_an_idle_object_stays_live_for_its_transient_values(store: Store) -> None:
     store.load([image(1), image(2)])
     excited, calmed = store.live(oid(1)), store.live(oid(2))
