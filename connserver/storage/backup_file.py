@@ -47,6 +47,8 @@ TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
 HISTORY_TABLES: Final = ("history", "history_groups")
 """Their rows are only in a backup that was asked to include them."""
 FIRST_HISTORY_SCHEMA: Final = "0004"
+OBJECT_TABLES: Final = {"objects": "0001", "newer": "0003"}
+"""The tables with game data, and the first schema that has each."""
 LARGE_TABLES: Final = ("objects", "history")
 READ_INDEXES: Final = """
 SELECT
@@ -131,7 +133,17 @@ class BackupFile(Struct, frozen=True):
         """Yield those of the tables that the file has. Raises StorageError on reaching a damaged part."""
         for name in self._own(names):
             tables = _tables(self.path, self.programs, name, self.namespace)
+            if name in OBJECT_TABLES and self.schema >= OBJECT_TABLES[name]:
+                tables = self._require_objects(name, tables)
             yield from map(self._with_changes, tables) if self.changes_at else tables
+
+    def _require_objects(self, name: str, tables: Iterator[Table]) -> Iterator[Table]:
+        """A dump's table of contents has no checksum, so damage there could pass for a game without data."""
+        table = next(tables, None)
+        if table is None or not {"oid", "kind", "schema", "data"}.issubset(table.columns):
+            raise StorageError(f"{self.path} is damaged: its table {name} cannot be read; use another backup")
+        yield table
+        yield from tables
 
     def _own(self, names: Iterable[str]) -> list[str]:
         """Before FIRST_HISTORY_SCHEMA, a table named `history` was another application's."""

@@ -230,6 +230,18 @@ def test_damaged_attachments_are_noticed(postgres: str, config: ClusterConfig, t
     assert any("cut off" in warning for warning in warnings_about(Mock(path=backup), config))
 
 
+@pytest.mark.parametrize(
+    ("intact", "damaged"), [(b"objects\0\n", b"ofjects\0\n"), (b"objects (oid, kind", b"objects (omd, kind")]
+)
+def test_a_damaged_table_of_contents_does_not_pass_for_an_empty_game(
+    postgres: str, config: ClusterConfig, tmp_path: Path, intact: bytes, damaged: bytes
+) -> None:
+    backup = dump(postgres, tmp_path / "backup", config)
+    backup.write_bytes(backup.read_bytes().replace(intact, damaged))
+    with pytest.raises(StorageError, match="is damaged: its table objects"):
+        verify_backup(backup, "")
+
+
 def test_plugins_are_matched_to_their_folders() -> None:
     shop, chat, arena = (
         StoredPlugin(name, PurePath(folder), {})

@@ -32,7 +32,7 @@ def describe_backup(file: Path) -> str:
     except ConnServerError:
         return ""  # loading reports it, unless only the attachments are damaged
     if origin is None:
-        return f"{file} does not say which machine wrote it, because it is from release 0.6.0 or earlier."
+        return f"{file} does not say which machine wrote it: it is cut off, or from release 0.6.0 or earlier."
     whose = f"{'a COPY of ' if origin.is_copy else ''}{origin.cluster} ({origin.domain or 'no domain'})"
     text = f"{whose}, written on the machine {origin.machine} at {origin.time}"
     return f"{file} has the data of {''.join(filter(str.isprintable, text[:MAX_CHARS]))}."
