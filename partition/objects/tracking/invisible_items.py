@@ -11,7 +11,7 @@ The *items* of a field are what its lists and maps contain, at the field's `dept
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from itertools import chain, compress, count, islice, repeat
+from itertools import compress, count, islice, repeat
 from operator import add, attrgetter, itemgetter, ne, or_
 from typing import Any, Final
 
@@ -56,7 +56,9 @@ def values_at(value: Any, depth: int) -> list[Any]:
     """Return what a plain or decoded value has at a depth, without recording its use. A set has nothing."""
     values = [value]
     for _ in range(depth):
-        values = list(chain.from_iterable(map(_children, values)))
+        parents, values = values, []
+        for parent in parents:
+            values += _children(parent)
     return values
 
 

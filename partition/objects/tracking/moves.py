@@ -118,11 +118,12 @@ class _Search:
         self.found: list[Part] = []
         self._new: dict[Steps, tuple[int, Steps, Any]] = {}
         """By location, each map that can be new, after the position of its item and its steps in that."""
-        locations = locations_at(live.__dict__.get(field.name), field.type.depth)
+        length = len(values_at(live.__dict__.get(field.name), field.type.depth))
         carried = origins.carried if origins else None
-        self.items = carried if carried and len(carried) == len(locations) else [NEW_ITEM] * len(locations)
+        self.items = carried if carried and len(carried) == length else [NEW_ITEM] * length
         if not (known or self.loose):
             return
+        locations = locations_at(live.__dict__.get(field.name), field.type.depth)
         vacated = {location[0] for location, _, _ in self.loose if location}
         for at, value, plain in _used_items(field, live, before, vacated):
             is_new = self.items[at] is NEW_ITEM

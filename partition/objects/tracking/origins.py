@@ -11,7 +11,7 @@ reference is converted as if it had changed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, compress, count, filterfalse, repeat
 from operator import gt, is_
 from sys import getrefcount
@@ -117,11 +117,13 @@ class Origins:
         suspects: Iterable[int]
         if not is_owned or any(map(gt, map(getrefcount, self._containers), self._references)):
             suspects = range(len(former))
-        elif isinstance(value, WatchedMap) and value.used is self._used and not value.is_exposed:
-            suspects = compress(count(), map(value.used.__contains__, self._keys))
         else:
-            are_shared = map((OWNED + 1).__lt__, map(getrefcount, former))  # `former` refers to them too
-            suspects = chain(compress(count(), are_shared), filterfalse(self._is_intact, self._trails))
+            used: Sequence[int] = range(len(former))
+            if isinstance(value, WatchedMap) and value.used is self._used and not value.is_exposed:
+                used = list(compress(count(), map(value.used.__contains__, self._keys)))
+            references = map(getrefcount, map(former.__getitem__, used))
+            shared = compress(used, map((OWNED + 1).__lt__, references))  # `former` refers to them too
+            suspects = chain(shared, filterfalse(self._is_intact, filter(self._trails.__contains__, used)))
         disturbed = {at for at in suspects if items[at].parts}
         present = values_at(value, self._depth)
         carried = items.copy()
