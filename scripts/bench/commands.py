@@ -15,7 +15,8 @@ Prints a Markdown table. A cell has three times in seconds:
 
 With --only, `backup check` needs the row before it, which writes its file.
 
-It needs Linux. Avoid 12:00 UTC, when the game gives every player a gift.
+It needs Linux, and trees that take backups by default, which 0.9.0 does not.
+Avoid 12:00 UTC, when the game gives every player a gift.
 """
 
 from __future__ import annotations
