@@ -36,15 +36,16 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
 def test_the_readme_quotes_the_present_figures() -> None:
     page = (ROOT / "docs" / "performance.md").read_text()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines()]
-    matches, writes = [row for row in rows if row[:1] == ["ConnServer"]]
+    (writes,) = [row for row in rows if row[:1] == ["ConnServer"]]
+    default_game, units = [row[3].split()[0] for row in rows if row[:2] == ["", "ConnServer"]]
     cells = {row[0]: row[1:] for row in rows if row}
 
-    cores, times_colyseus = re.findall(r"[\d.]+", matches[2])
     our_ms, etcd_ms = (cell.split("; ")[1].split()[0] for cell in (writes[2], cells["etcd"][1]))
     guests = cells["A million guests of the `trade` template"][0].split(" in all")[0]
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
-        f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
+        f"take {default_game} times as much CPU time as on Colyseus",
+        f"per match, it is {units} times as much",
         f"carries 1,000 players on {cells['1,000'][0]} cores",
         f"resumes {cells['1,000'][-2]} after a worker is killed",
         f"in {our_ms} ms (median), and by etcd in {etcd_ms} ms",
