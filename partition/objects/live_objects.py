@@ -61,7 +61,7 @@ class LiveObjects:
         self._kept_idle: dict[int, int] = {}
         """The stored sizes of the large idle objects that stay live, least recently used first."""
         self._evicted: set[int] = set()
-        """The objects that `drop_live` has dropped. Those that are live again are evidently in use."""
+        """The objects that `drop_live` has dropped. One that is live again has been used since."""
         self._drop_count = 0
         self.on_load: Callable[[int], None] | None = None
         """Called with the stored size of each object that becomes live."""

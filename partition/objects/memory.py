@@ -235,7 +235,8 @@ class MemoryLimit:
     def _fits(self, demand: Demand, needed: int, freed: int, begun: bool) -> bool:
         rest, growth = self.limit - self._used, demand.growth + RECORD_BYTES * demand.records
         is_large = growth > max(freed, LARGE_BYTES)
-        if self._allocated + needed > self.limit + self._overdraft // (2 if is_large else 1):
+        usable_overdraft = self._overdraft // 2 if is_large else self._overdraft
+        if self._allocated + needed > self.limit + usable_overdraft:
             return False
         if rest - needed > self._reserve:
             return True

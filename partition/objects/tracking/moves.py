@@ -24,7 +24,7 @@ from partition.objects.tracking.ownership import owns_field
 from partition.objects.tracking.watched_maps import WatchedMap
 
 Placed: TypeAlias = dict[str, list[Item]]
-"""By field, the items whose parts may have to be stored anew, in their present order."""
+"""By field, the items whose parts may have to be packed again, in their current order."""
 
 Used: TypeAlias = tuple[Kind, Object, Mapping[str, Any], Iterable[str]]
 """An object with its kind, its attributes before the transaction, and the fields that may have changed."""
