@@ -7,7 +7,7 @@ of its changes and messages take effect atomically; if it raises, none of them d
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from random import Random
@@ -632,6 +632,14 @@ class Room(ABC):
     @abstractmethod
     def send(self, **fields: Any) -> None:
         """Broadcast a `room.message` event with these fields. All members see messages in the same order."""
+
+    @abstractmethod
+    def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
+        """Like `send`, but only to an [audience](../teams.md#audiences): `send_to("#wolves", text=text)`.
+
+        The event goes to those who are in the audience at this call, also in later replays. The sender is not
+        added. Only the room's own methods can call it.
+        """
 
     @abstractmethod
     def update(self, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:

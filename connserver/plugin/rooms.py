@@ -87,7 +87,14 @@ class Shared:
     at: tuple[str, str] | None = None
     deadline: bool = False
     rewind_s: float = 0.0
+    seen_by: str = ""
+    teams: bool = False
     is_inherited: bool = False
+
+    @property
+    def is_by_entry(self) -> bool:
+        """Whether each entry has its own audience."""
+        return self.owner or bool(self.seen_by)
 
 
 def shared[T](
@@ -95,6 +102,8 @@ def shared[T](
     *,
     fast: bool = False,
     owner: bool = False,
+    seen_by: str = "",
+    teams: bool = False,
     roles: Iterable[str] = (),
     at: tuple[str, str] | None = None,
     deadline: bool = False,
@@ -108,7 +117,10 @@ def shared[T](
     * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
       `dict[str, Pawn]`. Changes are sent at the room's `send_hz` and, as with `transient` fields, are not
       committed individually: after a failover the values are up to half a second old.
-    * `owner`: the field is a dict, and each member sees only the entry under their own key.
+    * `owner`: the field is a dict, and each entry goes only to the member or team that its key names.
+    * `seen_by`: the field is a dict of records, and this is the name of the property that holds each entry's
+      [audience](../teams.md#audiences). The property is never sent. If it is empty, nobody sees the entry.
+    * `teams`: the field is a dict from member keys to their [teams](../teams.md#teams), such as `"#red"`.
     * `roles`: only members with one of these roles see the field.
     * `at`: for fast fields, the names of the x and y coordinates in each entry. Members with a view
       (`ctx.view`) see only the entries inside it.
@@ -129,7 +141,18 @@ def shared[T](
                 self.cards[member.key] = ctx.random.sample(["ace", "king", "queen", "jack"], 2)
                 self.pot += 5
     """
-    return cast(T, Shared(default, fast, owner, frozenset(as_names(roles)), at, deadline, rewind_s))
+    marker = Shared(
+        default=default,
+        fast=fast,
+        owner=owner,
+        seen_by=seen_by,
+        teams=teams,
+        roles=frozenset(as_names(roles)),
+        at=at,
+        deadline=deadline,
+        rewind_s=rewind_s,
+    )
+    return cast(T, marker)
 
 
 class RoomObject(Object):

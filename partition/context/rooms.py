@@ -5,7 +5,7 @@ As in the context, a value that cannot be sent raises an error at the plugin's c
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,7 @@ from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, Value, is_key, pack, shown
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room
+from partition.context.recipients import recipients_of
 from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
@@ -92,6 +93,10 @@ class RunRoom(Room):
 
     def send(self, **fields: Any) -> None:
         self._context.add(RoomSend(room=self._name, fields=_event_fields(self._name, fields)))
+
+    def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
+        to = recipients_of(self._context, self._name, audience)
+        self._context.add(RoomSend(room=self._name, fields=_event_fields(self._name, fields), to=to))
 
     def update(self, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
         checked = _volatile_value(key, value)

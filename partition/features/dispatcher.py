@@ -49,6 +49,8 @@ class Observer(Struct, frozen=True):
     incident_prefix: str = "n1"
     on_slow: Callable[[Method, float], None] = lambda method, milliseconds: None
     on_log: OnLog = lambda level, plugin, text, facts: None
+    warn: Callable[[str], None] | None = None
+    """Tells a developer of a likely mistake. It is None in production, which skips such checks."""
     hang_guard: HangGuard = HangGuard()
     topology: Topology = Topology("n1", {"n1": ()})
     """What `ctx.topology` returns."""
@@ -85,6 +87,7 @@ class Dispatcher(BaseDispatcher):
             on_return=on_return,
         )
         self.schedule = TaskSchedule(store)
+        self.warn = observer.warn
         self.zones: Zones | None = None
         self._rates = MethodRates()
         self._environment = CallbackEnvironment(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from types import SimpleNamespace
 from typing import Any, NoReturn, get_type_hints
 
@@ -25,6 +26,7 @@ from partition.objects.schema.codecs import codec_of
 from partition.objects.schema.field_constraints import violations_of
 from partition.objects.schema.fields import compile_type
 from partition.objects.schema.kinds import REQUIRED, Field
+from partition.objects.teams import team_violations
 from partition.objects.tracking.watched_maps import normalized
 
 
@@ -58,6 +60,14 @@ def compile_field(name: str, annotation: Any, default: Any, report: Callable[[st
     except ValueError as error:
         raise TypeError(f"the default does not match the annotation: {error}") from None
     return replace(field, default=plain)
+
+
+def as_teams_field(field: Field) -> Field:
+    """Add the rules for the names of teams to a field's constraints. Raises TypeError."""
+    if field.default is not REQUIRED and (problem := next(team_violations(field.default), None)):
+        raise TypeError(problem)
+    declared = field.violations or (lambda value: ())
+    return replace(field, violations=lambda value: chain(declared(value), team_violations(value)))
 
 
 def _refuse_unknown(annotation: Any) -> NoReturn:

@@ -49,13 +49,24 @@ class SharedChange(Struct, frozen=True, eq=False):
         """Return the difference to send to clients, which is empty if they see no change."""
         parts = self.parts
         difference = None
-        if parts is not None and all(part.skipped is None and not part.parents for part in parts):
+        if parts is not None and _are_fields(parts):
             difference = _merged_difference(parts)
         elif parts and _has_few_slices(parts, len(self.image.data or b"")):
             difference = _nested_difference(parts)
         if difference is None:
             return shared_changes.difference(shared_state(kind, self.former), shared_state(kind, self.image))
         return difference
+
+    def states(self, kind: Kind) -> tuple[Message, Message]:
+        """Return the fields before and after the change. A map has at least the entries that have changed."""
+        if self.parts is not None and _are_fields(self.parts) and (merged := _merged(self.parts)):
+            return merged[:2]
+        return shared_state(kind, self.former), shared_state(kind, self.image)
+
+
+def _are_fields(parts: Sequence[SharedPart]) -> bool:
+    """Whether all parts are whole fields, or slices of fields that are maps."""
+    return all(part.skipped is None and not part.parents for part in parts)
 
 
 def _has_few_slices(parts: Sequence[SharedPart], image_bytes: int) -> bool:
@@ -106,6 +117,12 @@ def _include(total: dict[str, Any], difference: Any, parents: tuple[str, ...]) -
 
 def _merged_difference(parts: Sequence[SharedPart]) -> Message | None:
     """Return the difference of whole values and slices of maps that have the same parents."""
+    merged = _merged(parts)
+    return merged and _ordered_difference(*merged)
+
+
+def _merged(parts: Sequence[SharedPart]) -> tuple[Message, Message, dict[str, list[str]]] | None:
+    """Return the values before and after such parts, and the keys that were appended to each."""
     before: dict[str, Any] = {}
     after: dict[str, Any] = {}
     appended: dict[str, list[str]] = {}
@@ -124,7 +141,7 @@ def _merged_difference(parts: Sequence[SharedPart]) -> Message | None:
             after[part.name] = new
         else:
             return None
-    return _ordered_difference(before, after, appended)
+    return before, after, appended
 
 
 def _ordered_difference(

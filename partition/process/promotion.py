@@ -329,6 +329,7 @@ def _dispatcher(services: WorkerServices, backup: Backup, quarantine: Quarantine
             incident_prefix=f"{services.node}-{services.group}",
             on_slow=(lambda method, milliseconds: None) if services.config.local.debug else _slow,
             on_log=on_log,
+            warn=partial(on_log, "warning", "", facts={}) if services.config.local.open_login else None,
             hang_guard=quarantine,
             topology=Topology(
                 services.node, {node.name: tuple(map(str, node.gateways)) for node in services.config.nodes}

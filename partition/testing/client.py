@@ -251,6 +251,9 @@ class Client:
             if world_name in self._worlds:
                 self._worlds[world_name]._receive(event)
                 return
+        if event["msg"] == "room.gap" and event.get("hidden"):  # in place of an event for other members
+            self._seen(event["room"], event["to"])
+            return
         if event["msg"] == "room.left":
             self.rooms.pop(str(event["room"]), None)
             self._shared.pop(str(event["room"]), None)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import random
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
@@ -189,6 +190,7 @@ class Cluster:
             observer=Observer(
                 incident_prefix=f"t{self._starts}",
                 on_log=lambda level, plugin, text, facts: self.logged.append((level, text, facts)),
+                warn=warnings.warn,
             ),
         )
         dispatcher.level = self._level

@@ -243,7 +243,9 @@ class _Reader:
         hints = typing.get_type_hints(kind.cls)
         fields = [field for field in kind.fields.values() if field.shared is not None]
         return tuple(
-            Member(field.name, self._shapes.of(hints[field.name]), bool(field.shared.roles))
+            Member(
+                field.name, self._shapes.of(hints[field.name], field.shared.seen_by), bool(field.shared.roles)
+            )
             for field in fields
         )
 

@@ -53,9 +53,16 @@ class Shapes:
         self.records[name] = members
         return Record(name, members)
 
-    def of(self, annotation: Any) -> Type:
-        """Return the type for an annotation, or `any` if it cannot be determined."""
-        return self._named(read_annotation(annotation))
+    def of(self, annotation: Any, hidden: str = "") -> Type:
+        """Return the type for an annotation, or `any` if it cannot be determined.
+
+        `hidden` names a property of a map's entries that clients do not receive.
+        """
+        type_ = read_annotation(annotation)
+        if hidden and isinstance(type_, MapOf) and isinstance(entry := type_.item, Record):
+            members = tuple(member for member in entry.members if member.name != hidden)
+            type_ = replace(type_, item=replace(entry, members=members))
+        return self._named(type_)
 
     def _add_enum(self, cls: type[Enum]) -> str:
         enum = Enumeration(read_annotation(cls), {})

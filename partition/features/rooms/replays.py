@@ -10,6 +10,8 @@ from partition.features.core import Core
 from partition.features.rooms.endings import Ending, Endings
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer, key_of
 from partition.features.sessions.initial_state_rates import InitialStateRates
+from partition.features.sync.addressed_events import events_for
+from partition.features.sync.audiences import own_name
 from partition.kernel.turn import TURN_BYTES
 from partition.messages.operations import Binding, Departure, Resume
 
@@ -38,7 +40,7 @@ class Replays:
         seen = max(seen, room.history.base)  # a client may expect more history than there ever was
         lost, events = room.history.since(seen)
         self._send_gap(viewer.binding, room.name, seen, seen + lost)
-        self._send_packed(viewer.binding, events)
+        self._send_packed(viewer, room.key(viewer.user, viewer.name), events)
         self._rates.add(viewer.user, sum(map(len, events)))
 
     def send_departures(self, resume: Resume, room: Room | None) -> Resume:
@@ -93,7 +95,8 @@ class Replays:
                 seen = max(seen, ending.since)
                 before_first = ending.last - len(ending.events)
                 self._send_gap(resume.binding, resume.room, seen, before_first)
-                self._send_packed(resume.binding, ending.events[max(0, seen - before_first) :])
+                viewer, key = _former_viewer(resume, ending)
+                self._send_packed(viewer, key, ending.events[max(0, seen - before_first) :])
                 seen = max(seen, ending.last)
             is_last_unknown = ending is None and departure.last is None
             if is_last_unknown or not has_state:
@@ -113,12 +116,9 @@ class Replays:
         message: Message = {"msg": "room.shared", "room": resume.room, "seq": seq, "all": True}
         state = None
         if kind is not None and ending is not None and ending.state is not None:
-            former = ending.viewers[resume.session]
-            viewer = Viewer(0, resume.session, resume.user, resume.name, resume.binding)
-            viewer.roles = former.roles & resume.roles
-            viewer.view = former.view
-            key = message["key"] = key_of(resume.user, resume.name, ending.secret)
-            state = ending.state.seen_by(kind, viewer, key)
+            viewer, key = _former_viewer(resume, ending)
+            message["key"] = key
+            state = ending.state.seen_by(kind, viewer, own_name(viewer, key))
         # A join completes only with a full state, so an empty one must do if the real one is lost.
         if state is not None or resume.has_nothing:
             self._send(resume.binding, {**message, "set": state or {}})
@@ -128,13 +128,23 @@ class Replays:
         if after < last:
             self._send(binding, {"msg": "room.gap", "room": room, "from": after + 1, "to": last})
 
-    def _send_packed(self, binding: Binding, events: list[bytes]) -> None:
-        gateway, connection = binding
-        for body in events:
+    def _send_packed(self, viewer: Viewer, key: str, events: list[bytes]) -> None:
+        gateway, connection = viewer.binding
+        for body in events_for(events, own_name(viewer, key)):
             self._turn.output(gateway, [connection], OutputKind.EVENT, body)
 
     def _send(self, binding: Binding, message: Message) -> None:
         self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
+
+
+def _former_viewer(resume: Resume, ending: Ending) -> tuple[Viewer, str]:
+    """Return the viewer of a membership that has ended, and the key of its user."""
+    former = ending.viewers[resume.session]
+    viewer = Viewer(0, resume.session, resume.user, resume.name, resume.binding)
+    viewer.roles = former.roles & resume.roles
+    viewer.view = former.view
+    viewer.watches = former.watches
+    return viewer, key_of(resume.user, resume.name, ending.secret)
 
 
 def _missed(resume: Resume, departures: list[Departure], room: Room | None) -> list[Departure] | None:

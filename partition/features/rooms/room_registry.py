@@ -35,6 +35,7 @@ from partition.features.rooms.stored_form import (
     stored_room,
     stored_viewer,
 )
+from partition.features.sync.addressed_events import hidden_gap, is_addressed
 from partition.features.sync.grid import View
 from partition.features.sync.volatile_values import VolatileValues
 from partition.kernel.event_log import EventLog
@@ -347,7 +348,9 @@ class RoomRegistry:
             sender = pack({"from": room.shown(user.name)})[1:]
             if sender in body or (user.is_distinctive and user.is_named_in(body)):
                 empty: Message = {"msg": "room.message", "room": room.name, "seq": stored["seq"], "from": ""}
-                room.history.overwrite(stored["seq"], pack({**empty, "erased": True}))
+                erased = pack({**empty, "erased": True})
+                gap = hidden_gap(room.name, stored["seq"])
+                room.history.overwrite(stored["seq"], gap if is_addressed(body) else erased)
         if len(images) == ERASED_PAGE:
             return images[-1].oid + 1
         self.events_erased.emit(user)

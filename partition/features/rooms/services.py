@@ -48,7 +48,7 @@ class RoomServices:
         core.timer_runs.was_set.connect(self.members.cancel_late_timer)
         self.effects = RoomEffects(core, self.members)
         self.search = RoomSearch(core.objects, core.dispatcher, router)
-        self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
+        self.requests = RoomRequests(sync.room_states, inputs, outcomes, router, turn)
         self.watches = Watches(core, self.members, shared)
         self.joins = Joins(
             rooms=rooms,

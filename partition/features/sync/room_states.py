@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Set
 from math import inf
+from typing import Any
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
@@ -22,18 +23,21 @@ from partition.declared.plugin_table import PluginTable, RoomKind
 from partition.features.dispatcher import Dispatcher
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sync.audiences import NOBODY, edits_in, teams_in
 from partition.features.sync.fast_fields import Changes, FastFields, present
 from partition.features.sync.following import move_followers
 from partition.features.sync.full_state import FullState, FullStates
 from partition.features.sync.rewind import recorded
 from partition.features.sync.snapshots import Snapshot
+from partition.features.sync.unknown_names import UnknownNames
 from partition.features.sync.updates import Updates
-from partition.features.sync.visibility import Audience, Connections
+from partition.features.sync.visibility import Connections, Visibility
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Binding
 from partition.objects.live_objects import Entries
 from partition.objects.schema.kinds import Kind
 from partition.objects.shared_change import SharedChange, shared_state
+from partition.objects.teams import Teams
 
 
 class RoomStates:
@@ -46,6 +50,7 @@ class RoomStates:
         self._turn = turn
         self._queue: deque[int] = deque()
         """The objects of the rooms that are left to publish in this round."""
+        self._unknown_names = UnknownNames(dispatcher.warn) if dispatcher.warn is not None else None
 
     def load(self) -> None:
         """Make the first tick send all fast fields, because it is unknown which values the clients have."""
@@ -72,7 +77,7 @@ class RoomStates:
             if _form(former, name) != _form(plugins, name)
         }
         for room in self.rooms.with_objects():
-            room.fast = room.updates = None  # they refer to the old classes
+            room.fast = room.updates = room.teams = None  # they refer to the old classes
             self._store.fast_changed(room.object, {})
         return changed
 
@@ -81,20 +86,49 @@ class RoomStates:
     def publish(self, room: Room, kind: Kind, change: SharedChange, newcomers: Set[int]) -> None:
         """Send a change of stored fields, except to `newcomers`, who get the full state."""
         if room.closing or room.is_stale or not room.connections():
+            room.teams = None
             return  # members keep the final state while `on_leave` runs for each in turn
         if change.former is None:
             self.refresh(room, newcomers)
             return
-        audience = Audience(kind.shared)
-        parts = audience.split(change.difference(kind))
-        for connections, part in audience.deliveries(room, parts, left_out=newcomers):
+        delta = change.difference(kind)
+        moved = self._change_teams(room, kind, change, delta) - newcomers if kind.teams else NOBODY
+        teams = room.teams or self._read_teams(room, kind)
+        visibility = Visibility(kind.shared)
+        parts = visibility.split(room, teams, delta, lambda: change.states(kind))
+        for connections, part in visibility.deliveries(room, teams, parts, left_out=moved | newcomers):
             self._send(connections, {"msg": "room.shared", "room": room.name, **part})
+        full_states: FullStates = {}
+        for session in sorted(moved):  # as after a resume, so that nothing of its former teams remains
+            self.send_full_state(room, room.viewers[session], full_states)
+        if self._unknown_names is not None and not visibility.is_open:
+            self._unknown_names.check_entries(room, kind, teams, change.states(kind)[1])
+
+    def _change_teams(self, room: Room, kind: Kind, change: SharedChange, delta: Any) -> Set[int]:
+        """Adopt the teams after a change, and return the sessions whose teams differ."""
+        fields = {*delta.get("set", ()), *(path[0] for _, path, _ in edits_in(delta))}
+        if fields.isdisjoint(kind.teams):
+            return NOBODY
+        former = teams_in(kind, shared_state(kind, change.former))
+        room.teams = teams_in(kind, shared_state(kind, change.image))
+        return {viewer.session for own in room.teams.moved_since(former) for viewer in room.viewers_of(own)}
+
+    def _read_teams(self, room: Room, kind: Kind) -> Teams:
+        room.teams = teams_in(kind, shared_state(kind, self._store.image(room.object)) if kind.teams else {})
+        return room.teams
+
+    def check_audience(self, room: Room, audience: list[str]) -> None:
+        """Tell a developer if an event's audience names no team or member."""
+        if self._unknown_names is not None and (kind := self._kind_of(room)) is not None:
+            teams = room.teams or self._read_teams(room, kind)
+            self._unknown_names.check(room, kind, teams, audience, "an event")
 
     def refresh(self, room: Room, newcomers: Set[int] = frozenset()) -> None:
         """Send the full state to all clients except `newcomers`."""
         if room.watched:
             self._send_watched(room, room.connections_except(newcomers))
             return
+        room.teams = None
         full_states: FullStates = {}
         for viewer in room.viewers.values():
             if viewer.session not in newcomers:
@@ -152,8 +186,10 @@ class RoomStates:
         kind = self._kind_of(room)
         live = self._live(room)
         if kind is None:
-            return FullState(Audience(()), {})
-        state = FullState(Audience(kind.shared), shared_state(kind, self._store.image(room.object)))
+            return FullState(Visibility(()), Teams(), {})
+        stored = shared_state(kind, self._store.image(room.object))
+        teams = teams_in(kind, stored)
+        state = FullState(Visibility(kind.shared), teams, stored)
         if kind.fast and live is not None:
             move_followers(self.rooms, room, live)  # after a failover they have their stored views
             state.fast = room.fast
@@ -164,6 +200,9 @@ class RoomStates:
                     room.fast = state.fast
             if room.object in self._store.changed_fast:
                 state.changed = self._present(room, kind, live)[0]
+        if self._unknown_names is not None:
+            fast = state.changed or (state.fast.values if state.fast is not None else {})
+            self._unknown_names.check_entries(room, kind, teams, stored | fast)
         return state
 
     # --- fast fields ---
@@ -264,16 +303,19 @@ class RoomStates:
 
     def _fast_changes(self, room: Room, kind: Kind, live: Object, entries: Entries) -> Changes:
         fast = room.fast
+        teams = room.teams or self._read_teams(room, kind)
         if fast is None:
             fast = room.fast = FastFields(kind, live, *self._present(room, kind, live))
-            return list(fast.resync_all(room))
+            return list(fast.resync_all(room, teams))
         values, size = present(kind, live, entries)
         fast.max_bytes += size
         if fast.of is not live or fast.max_bytes > OBJECT_BYTES:
             fast.of = live
             values, fast.max_bytes = self._present(room, kind, live)
             entries = dict.fromkeys(values)
-        return fast.publish(values, entries, room)
+        if self._unknown_names is not None:
+            self._unknown_names.check_entries(room, kind, teams, values)
+        return fast.publish(values, entries, room, teams)
 
     def _present(self, room: Room, kind: Kind, live: Object) -> tuple[Message, int]:
         """Return the current fast fields and their size. If they are too large, report it and return them

@@ -19,6 +19,8 @@ from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
 from partition.features.state_events import StateEvent
+from partition.features.sync.addressed_events import events_for
+from partition.features.sync.audiences import own_name
 from partition.features.sync.full_state import FullStates
 from partition.features.sync.outdated_states import OutdatedStates
 from partition.features.sync.room_states import RoomStates
@@ -187,7 +189,7 @@ class SharedState:
         if viewer is None or viewer.binding == NOT_CONNECTED:
             return
         gateway, connection = viewer.binding
-        for event in newcomer.events:
+        for event in events_for(newcomer.events, own_name(viewer, room.key(viewer.user, viewer.name))):
             self._turn.output(gateway, [connection], OutputKind.EVENT, event)
         resumed = newcomer.resumed or bool(room.kind)
         if room.volatile is not None or (resumed and room.loaded):

@@ -10,8 +10,9 @@ from connserver.cluster.messages import Image
 from connserver.protocol.model import Message
 from connserver.protocol.records import Row
 from partition.features.rooms.room import Viewer
+from partition.features.sync.audiences import teams_in
 from partition.features.sync.grid import is_inside
-from partition.features.sync.visibility import Audience
+from partition.features.sync.visibility import Visibility
 from partition.objects.schema.kinds import Kind
 from partition.objects.shared_change import shared_state
 
@@ -23,8 +24,8 @@ class Snapshot(Row):
     fast: bytes
     schema: int
 
-    def seen_by(self, kind: Kind, viewer: Viewer, key: str) -> Message | None:
-        """Return what a viewer may see, or None if an update has changed the fields since."""
+    def seen_by(self, kind: Kind, viewer: Viewer, own: str) -> Message | None:
+        """Return what a viewer with this own name may see, or None if an update has changed the fields."""
         fast: dict[str, Any] = msgspec.msgpack.decode(self.fast)
         if fast.keys() != {field.name for field in kind.fast}:
             return None
@@ -45,4 +46,5 @@ class Snapshot(Row):
                 }
             except AttributeError, KeyError, TypeError:  # a fast field can change without a migration
                 return None
-        return Audience((*kind.shared, *kind.fast)).visible_state(stored | fast, viewer, key)
+        names = teams_in(kind, stored).names_of(own)
+        return Visibility((*kind.shared, *kind.fast)).visible_state(stored | fast, viewer, names)

@@ -1,32 +1,35 @@
 """Decides which viewers see which parts of a room's shared fields.
 
-A delta is split into parts: the one that everyone sees, those that need a role, and those for a single
-member. Each message is then built and packed once for all viewers that see the same parts, and only viewers
+A delta is split into parts: the one that everyone sees, those that need a role, and those for an
+audience. Each message is then built and packed once for all viewers that see the same parts, and only viewers
 with special visibility are handled individually.
 
 A delta has up to three keys: "set" maps fields to values, "gone" lists removed paths, and "splice" lists
 edits that each begin with a path. A path begins with a field's name.
 
-A field with `owner` is a dict by member key, of which each member sees only their own entry. A field with
-`at` is *spatial*: a viewer with a *view* (an area of interest) sees only the entries in that view.
+Each entry of a field with `owner` or `seen_by` has an audience (see `audiences`): its key, or a property that
+is never sent. A field with `roles` is hidden from other viewers, whatever its entries say. A field with `at`
+is *spatial*: a viewer with a *view* (an area of interest) sees only the entries in that view.
 `Room.unlimited` holds the viewers without a view.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence, Set
-from typing import Any
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence, Set
+from typing import Any, cast
 
 from connserver.plugin.rooms import Shared
 from connserver.protocol.model import Message
 from partition.features.rooms.room import Room, Viewer
+from partition.features.sync.audiences import EntrySplit, audience_of, edits_in, viewers_in, without
 from partition.objects.schema.kinds import Field
+from partition.objects.teams import Teams
 
 Part = tuple[str, Hashable]
 """(field, key). The key identifies the part's recipients; "" means everyone who may see the field.
 
-Any other string is the key of the member who owns the entry. A tuple marks a delta that `SpatialField` has
-filtered for a view.
+Any other string is the name that owns the entry, and a frozenset holds sessions. A tuple marks a delta that
+`SpatialField` has filtered for a view.
 """
 
 Parts = dict[Part, Message]
@@ -40,15 +43,15 @@ Connections = Mapping[int, list[int]]
 """Gateway → connections."""
 
 
-class Audience:
+class Visibility:
     """The visibility rules of a set of fields."""
 
     def __init__(self, fields: Iterable[Field], apart: Iterable[str] = ()) -> None:
         """`apart` names the fields to keep out of the common part."""
         self._restricted: dict[str, Shared] = {
-            field.name: field.shared
+            field.name: shared
             for field in fields
-            if field.shared is not None and (field.shared.roles or field.shared.owner or field.name in apart)
+            if (shared := field.shared) and (shared.roles or shared.is_by_entry or field.name in apart)
         }
         """The fields that are not in the common part, by name."""
 
@@ -57,36 +60,39 @@ class Audience:
         """Whether all viewers see all fields."""
         return not self._restricted
 
-    def split(self, change: Message) -> Parts:
-        """Split a delta into parts."""
+    def split(self, room: Room, teams: Teams, change: Any, states: Callable[[], tuple[Any, Any]]) -> Parts:
+        """Split a delta into parts. `states` returns at least its entries, before and after it."""
         if not self._restricted:
             return {COMMON: change} if change else {}
         parts: dict[Part, dict[str, Any]] = {}
-        delta: Any = change
-        for path in delta.get("gone", ()):
-            parts.setdefault(self._part_at(path), {}).setdefault("gone", []).append(path)
-        for name, value in delta.get("set", {}).items():
+        for name, value in change.get("set", {}).items():
             field = self._restricted.get(name)
-            if field is None or not field.owner:
+            if field is None or not field.owner or field.seen_by:
                 parts.setdefault(self._part_at([name]), {}).setdefault("set", {})[name] = value
                 continue
             for key, entry in value.items():
-                parts.setdefault((name, key), {})["set"] = {name: {key: entry}}
-        for splice in delta.get("splice", ()):
-            parts.setdefault(self._part_at(splice[0]), {}).setdefault("splice", []).append(splice)
+                parts[name, key] = {"set": {name: {key: entry}}}
+        for verb, path, edit in edits_in(change):
+            parts.setdefault(self._part_at(path), {}).setdefault(verb, []).append(edit)
+        for name, field in self._restricted.items():
+            if field.seen_by and (delta := parts.pop((name, ""), None)):
+                before, after = states()
+                deltas = EntrySplit(room, teams, name, field).split(delta, before.get(name, {}), after[name])
+                parts |= {(name, sessions): part for sessions, part in deltas.items()}
         return parts
 
     def _part_at(self, path: Sequence[str]) -> Part:
-        """Return the part that a change at this path belongs to."""
+        """Return the part that a change at this path belongs to, before `EntrySplit` divides it further."""
         field = self._restricted.get(path[0])
         if field is None:
             return COMMON
-        owner_key = path[1] if field.owner else ""
-        return path[0], owner_key
+        owner = path[1] if field.owner and not field.seen_by else ""
+        return path[0], owner
 
     def deliveries(
         self,
         room: Room,
+        teams: Teams,
         parts: Parts,
         own: Mapping[int, Sequence[Part]] = NO_PARTS,
         left_out: Set[int] = frozenset(),
@@ -110,18 +116,16 @@ class Audience:
             field = self._restricted.get(name)
             if field is None:
                 continue  # the common part
-            if type(key) is not str:
+            if type(key) is tuple:
                 continue  # filtered for a view, so `own` says who gets it
             is_spatial = field.at is not None
             if is_spatial and not field.roles:
                 for_unlimited.append(part)
                 continue
-            for viewer in self._viewers(room, field, key):
-                if not _may_see(field, viewer):
-                    continue
-                if is_spatial and viewer.session in own:
-                    continue  # this viewer gets filtered parts instead of the entire field
-                for_session.setdefault(viewer.session, []).append(part)
+            for session in self._recipients(room, teams, field, key):
+                # A viewer in `own` gets filtered parts instead of the entire field.
+                if not (is_spatial and session in own):
+                    for_session.setdefault(session, []).append(part)
 
         # Broadcast to the sessions without parts of their own. No session gets more than one message.
         excluded = {*for_session, *left_out}
@@ -148,11 +152,19 @@ class Audience:
                 yield room.connections_of(sessions), _joined([parts[part] for part in combination])
 
     @staticmethod
-    def _viewers(room: Room, field: Shared, key: str) -> Iterable[Viewer]:
-        """The viewers that may get this part of a field, if they have a role for it."""
-        if field.owner:
-            return room.viewers_of(key)
-        return room.viewers.values() if field.at is None else room.unlimited.values()
+    def _recipients(room: Room, teams: Teams, field: Shared, key: Any) -> Iterable[int]:
+        """Return the sessions that get this part of a field."""
+        viewers: Iterable[Viewer]
+        if field.seen_by and not field.roles:
+            return cast(Iterable[int], key)
+        if field.seen_by:
+            viewers = map(room.viewers.__getitem__, key)
+        elif field.owner:
+            viewers = viewers_in(room, teams, (key,)) if key.startswith("#") else room.viewers_of(key)
+        else:
+            viewers = (room.viewers if field.at is None else room.unlimited).values()
+        roles = field.roles
+        return [viewer.session for viewer in viewers if not roles or not roles.isdisjoint(viewer.roles)]
 
     def may_see(self, field: str, viewer: Viewer) -> bool:
         """Whether a viewer has a role for a field."""
@@ -162,8 +174,8 @@ class Audience:
         """Whether all viewers see all of a field."""
         return field not in self._restricted
 
-    def visible_state(self, state: Message, viewer: Viewer, key: str) -> Message:
-        """Filter a state for a viewer. `key` is the key of its user."""
+    def visible_state(self, state: Message, viewer: Viewer, names: Set[str]) -> Message:
+        """Filter a state for a viewer that has these names."""
         if not self._restricted:
             return state
         seen: Message = {}
@@ -172,25 +184,37 @@ class Audience:
             if field is None:
                 seen[name] = value
             elif _may_see(field, viewer):
-                if field.owner and isinstance(value, dict):
-                    value = {key: value[key]} if key in value else {}
-                seen[name] = value
+                seen[name] = _visible_entries(field, value, names) if field.is_by_entry else value
         return seen
+
+
+def _visible_entries(field: Shared, entries: Any, names: Set[str]) -> Message:
+    if not field.seen_by:
+        return {key: entries[key] for key in sorted(names) if key in entries}
+    return {
+        key: without(field.seen_by, entry)
+        for key, entry in entries.items()
+        if not names.isdisjoint(audience_of(field, key, entry))
+    }
 
 
 def _may_see(field: Shared, viewer: Viewer) -> bool:
     return not field.roles or not field.roles.isdisjoint(viewer.roles)
 
 
-def _joined(changes: Sequence[Message]) -> Message:
-    """Merge deltas that concern different fields."""
+def _joined(changes: Sequence[Any]) -> Any:
+    """Merge deltas that concern different fields, or different entries of a field."""
     if len(changes) == 1:
         return changes[0]
     joined: dict[str, Any] = {}
     for change in changes:
-        for name, value in change.items():
-            if type(value) is dict:  # "set"
-                joined[name] = {**joined.get(name, {}), **value}
-            elif type(value) is list:  # "gone" and "splice"
-                joined[name] = [*joined.get(name, ()), *value]
+        for verb, items in change.items():
+            if verb not in joined:
+                joined[verb] = items.copy()
+            elif verb != "set":
+                joined[verb] += items
+            else:
+                fields = joined[verb]
+                for name, value in items.items():
+                    fields[name] = fields[name] | value if name in fields else value
     return joined

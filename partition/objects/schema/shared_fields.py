@@ -8,10 +8,12 @@ from typing import Any
 from connserver.limits import MAX_REWIND_S
 from connserver.plugin.rooms import Shared
 from connserver.protocol.annotations import (
+    Choice,
     ListOf,
     MapOf,
     Primitive,
     Record,
+    TupleOf,
     Type,
     format_annotation,
     options_of,
@@ -27,22 +29,54 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
             raise TypeError(
                 "`deadline` is for fields of a RoomObject; a room with a long `kept_s` can last weeks"
             )
-        for name in ("fast", "owner", "roles", "rewind_s"):
+        for name in ("fast", "owner", "seen_by", "teams", "roles", "rewind_s"):
             if getattr(shared, name):
                 raise TypeError(
                     f"`{name}` is for fields of a RoomObject: every client that sees a user object, a state "
                     "or a watched object gets all of its shared fields"
                 )
-    for name in ("fast", "owner"):
+    for name in ("fast", "owner", "seen_by", "teams"):
         if getattr(shared, name) and not isinstance(type_, MapOf):
             raise TypeError(
                 f"`{name}` needs a map, such as dict[str, Pawn], not {format_annotation(annotation)}"
             )
+    if isinstance(type_, MapOf):
+        _check_audience(shared, type_.item)
     if shared.deadline:
         _check_deadline(shared, type_)
     _check_rewind(shared)
     if shared.at is not None:
         _check_place(shared, type_.item if isinstance(type_, MapOf) else type_)
+
+
+def _check_audience(shared: Shared, entry: Type) -> None:
+    if shared.teams and (shared.fast or not _holds_names(entry)):
+        raise TypeError("`teams` needs a dict[str, str] or dict[str, set[str]] that is not fast")
+    if shared.seen_by == "":
+        return
+    members = entry.members if isinstance(entry, Record) else ()
+    if not any(member.name == shared.seen_by and _holds_names(member.type) for member in members):
+        raise TypeError(
+            f"`seen_by` must name a str or set[str] property of the entries, unlike {shared.seen_by!r}: "
+            'write seen_by="audience", and give their dataclass or TypedDict `audience: str`'
+        )
+
+
+def _holds_names(type_: Type) -> bool:
+    for option in options_of(type_):
+        match option:
+            case ListOf(item) | TupleOf((item,), repeats=True) if _is_name(item):
+                pass
+            case _ if not (_is_name(option) or option == Primitive("null")):
+                return False
+    return True
+
+
+def _is_name(type_: Type) -> bool:
+    """Whether handlers see a type as a string."""
+    if isinstance(type_, Choice):
+        return all(isinstance(value, str) for value in type_.members or type_.values)
+    return type_ == Primitive("text") and type_.cls is None
 
 
 def _check_deadline(shared: Shared, type_: Type) -> None:
@@ -74,8 +108,8 @@ def _check_place(shared: Shared, entry: Type) -> None:
     names = shared.at
     if not shared.fast:
         raise TypeError("`at` is for fast fields: add fast=True")
-    if shared.owner:
-        raise TypeError("`at` and `owner` are mutually exclusive: each member sees only its own entry")
+    if shared.is_by_entry:
+        raise TypeError("`at` cannot be combined with `owner` or `seen_by`, which decide who sees an entry")
     if type(names) is not tuple or len(names) != 2 or not all(type(name) is str for name in names):
         raise TypeError(f"`at` must have the names of two coordinates, such as ('x', 'y'), not {names!r}")
     if not isinstance(entry, Record):

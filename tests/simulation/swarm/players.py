@@ -175,12 +175,12 @@ class Player(Bot):
                 require(event["error"] not in MALFORMED, "a valid input is rejected", event)
             case "room.anew":
                 self.last_seqs[room] = event["seq"]
-            case "room.message":
-                last = self.last_seqs.get(room, event["seq"] - 1)
-                if event["seq"] <= last and room.partition(":")[0] in self._repeating_kinds:
+            case "room.message" | "room.gap" if seq := event["to"] if "hidden" in event else event.get("seq"):
+                last = self.last_seqs.get(room, seq - 1)
+                if seq <= last and room.partition(":")[0] in self._repeating_kinds:
                     return  # a resume that crosses a join replays the whole membership
-                require(event["seq"] == last + 1, "room events are out of order", self.user, last, event)
-                self.last_seqs[room] = event["seq"]
+                require(seq == last + 1, "room events are out of order", self.user, last, event)
+                self.last_seqs[room] = seq
             case "room.shared" if room.startswith(REALM):
                 if self.is_in_realm or self._is_joining_or_leaving(REALM):  # frames can follow a leave
                     self.avatar.receive(event)

@@ -17,6 +17,7 @@ from connserver.limits import ROOM_HISTORY
 from connserver.protocol.ids import GroupId, Groups, even_groups, named_id
 from connserver.protocol.model import unpack
 from gossip.consensus.replica_log import ReplicaLog
+from partition.features.sync.addressed_events import is_addressed
 from partition.objects.groups import GROUPS, groups_in
 from partition.serving.entry_encoding import decode_entry
 from tests.simulation.checkers import Checkers, NewEra
@@ -139,7 +140,7 @@ class WholeCheckers(Checkers):
                 self._only(("reply", image.oid - image.oid % BLOCK, key), folded.op, fields["body"])
             case "cs.session.event":
                 self._only(("event", image.oid - image.oid % BLOCK, fields["n"]), folded.op, fields["body"])
-            case "cs.room.event" if not unpack(fields["body"]).get("erased"):
+            case "cs.room.event" if not _is_erased(fields["body"]):
                 self._follow_history(fields["room"], image.oid // ROOM_HISTORY)
                 self._only(("room", fields["room"], fields["seq"]), folded.op, fields["body"])
                 is_first = fields["seq"] == self._base_seqs.get(fields["room"], 0) + 1
@@ -455,3 +456,8 @@ def comparable_objects(images: Iterable[Image]) -> dict[int, tuple[str, int, Any
         for image in images
         if image.data is not None and image.kind not in IGNORED_KINDS
     }
+
+
+def _is_erased(body: bytes) -> bool:
+    """Whether this has replaced a room's event. One with recipients is replaced by its hidden gap."""
+    return not is_addressed(body) and not {"erased", "hidden"}.isdisjoint(unpack(body))

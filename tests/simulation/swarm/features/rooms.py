@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from connserver.admin import rooms
+from connserver.plugin.rooms import member_key
 from connserver.protocol.ids import named_id
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
@@ -14,6 +17,8 @@ PLAZA = "plaza"
 
 class Rooms(Feature):
     def prepare(self) -> None:
+        for player in self.run.players:
+            player.listeners.append(partial(_check_whisper, player))
         for player in self.run.players[1:5]:
             player.join("arena")
             player.join(PLAZA)
@@ -93,3 +98,9 @@ class Rooms(Feature):
         require(not reply["status"], "a client is wrong about its rooms", player.user, room, reply)
         seen = {name: player.mirrors.get(room, {}).get(name) for name in reply["shared"]}
         require(seen == reply["shared"], "a room's mirror differs", player.user, room, seen, reply)
+
+
+def _check_whisper(player: Player, event: Fields, mirror: Fields | None) -> None:
+    if "whisper" in event:
+        key = member_key(player.user, named_id("user", player.user))
+        require(key in event["whisper"], "an event reaches another team", player.user, event)

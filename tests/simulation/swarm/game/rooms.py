@@ -1,6 +1,6 @@
 """A table with stakes, a real-time arena, and a bot in a plain room."""
 
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 from connserver import Context, Counted, Member, Object, Result, RoomObject, every, method, shared, transient
 from connserver.parts import RoomList
@@ -21,6 +21,11 @@ from .ledger import (
 tables = RoomList(plugin, "tables", by="mode")
 
 
+class Clue(TypedDict):
+    dice: int
+    audience: str
+
+
 @plugin.room("table", members=(2, 3), by=["mode"], wait_s=0.4, schema=SCHEMA, search=["gold"])
 class Table(RoomObject, Holder):
     mode: str = "calm"
@@ -28,6 +33,9 @@ class Table(RoomObject, Holder):
     items: Counted[dict[str, Item]] = shared({})
     hands: dict[str, list[int]] = shared({}, owner=True)
     notes: list[int] = shared([], roles=["moderator"])
+    sides: dict[str, Literal["#0", "#1"]] = shared({}, teams=True)
+    clues: dict[str, Clue] = shared({}, seen_by="audience")
+    marks: dict[str, Clue] = shared({}, fast=True, seen_by="audience")
     ends: float = shared(0.0, deadline=True)
 
     def on_join(self, ctx: Context, member: Member) -> None:
@@ -71,13 +79,21 @@ class Table(RoomObject, Holder):
         transfer(player, self, dice)
         self.hands.setdefault(member.key, []).append(dice)
         ctx.room().send(staked=dice)
+        side = self.sides[member.key] = "#0" if dice % 2 else "#1"
+        self.clues[f"c{dice % 5}"] = self.marks[f"m{dice % 3}"] = {"dice": dice, "audience": side}
+        ctx.room().send_to(side, whisper=[key for key in self.sides if self.sides[key] == side])
         if dice % 11 == 0:
             ctx.room().leave(member.user)
 
     @method("table.show")
     def show(self, ctx: Context, member: Member) -> dict[str, Any]:
         hands = {key: hand for key, hand in self.hands.items() if key == member.key}
-        return {"shared": {"gold": self.gold, "items": self.items, "hands": hands}}
+        side = self.sides.get(member.key)
+        hidden = {
+            name: {key: {"dice": clue["dice"]} for key, clue in clues.items() if clue["audience"] == side}
+            for name, clues in (("clues", self.clues), ("marks", self.marks))
+        }
+        return {"shared": {"gold": self.gold, "items": self.items, "hands": hands, **hidden}}
 
 
 class Point(TypedDict):

@@ -1,0 +1,31 @@
+"""Resolves the audience of `ctx.room().send_to` at the call, so that no later change of teams affects it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from connserver.cluster.feature_levels import FeatureLevel
+from partition.objects.teams import ALL, Teams, names_in
+
+if TYPE_CHECKING:
+    from partition.context.context import RunContext
+
+
+def recipients_of(context: RunContext, room: str, audience: str | Iterable[str]) -> list[str] | None:
+    """Return the own names and the teams that an audience has now, or None for everybody."""
+    context.require_own(room, "send_to")
+    names = list(names_in(audience)) if isinstance(audience, Iterable) else [audience]
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError(
+            f"send_to takes member keys and teams, such as member.key or '#red', not {audience!r}"
+        )
+    if context.level < FeatureLevel.SAFE_RULES:  # a node of 0.9.0 would send the event to everybody
+        raise RuntimeError("send_to cannot be used during an upgrade: run `cs-cluster upgrade --finish`")
+    if ALL in names:
+        return None
+    kind = context.plugins.room_kind(room).kind
+    assert kind is not None and context.me is not None, "it is the handler's own room"
+    me = context.transaction.get(context.me)
+    teams = Teams(getattr(me, field) for field in kind.teams)
+    return sorted(map(str.__str__, teams.with_members(names)))

@@ -1,0 +1,298 @@
+"""Audiences of entries and events. `test_audience_leaks` plays random games with them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum
+from typing import Any, Literal
+
+import pytest
+
+from connserver import Context, Member, Object, Plugin, RoomObject, method, shared
+from connserver.cluster.feature_levels import OLDEST, FeatureLevel
+from connserver.errors import PluginLoadError
+from connserver.testing import TestWorld
+from partition.loading.assembly import assemble
+from partition.versions.dry_load import needed_features
+
+
+@dataclass
+class Card:
+    rank: int
+    audience: str = ""
+
+
+class Side(StrEnum):
+    RED = "#red"
+    BLUE = "#blue"
+
+
+class Suit(Enum):
+    HEARTS = "#hearts"
+
+
+def room_with(annotation: Any, default: Any = None, *, version: str = "1", **options: Any) -> Plugin:
+    plugin = Plugin("game", version)
+    body = {"__annotations__": {"cards": annotation}, "cards": shared(default or {}, **options)}
+    plugin.room("table")(type("Table", (RoomObject,), {"__module__": __name__, **body}))
+    return plugin
+
+
+def table(*names: str, **options: Any):
+    """Return a world, a function that runs code in its room, and the members."""
+    plugin = Plugin("game", "1")
+    scripts = []
+
+    @plugin.room("table", **options)
+    class Table(RoomObject):
+        sides: dict[str, str] = shared({}, teams=True)
+        cards: dict[str, Card] = shared({}, seen_by="audience")
+        units: dict[str, Card] = shared({}, fast=True, seen_by="audience")
+        hands: dict[str, int] = shared({}, owner=True)
+
+        def on_watch(self, ctx: Context, member: Member) -> None:
+            """Anybody may watch."""
+
+        @method("table.run")
+        def run(self, ctx: Context, member: Member) -> None:
+            scripts.pop()(self, ctx)
+
+    @plugin.method("outside.whisper")
+    def whisper(ctx: Context, me: Object) -> None:
+        ctx.room("table").send_to("ann", text="psst")
+
+    @plugin.method("me.erase")
+    def erase(ctx: Context, me: Object) -> None:
+        ctx.erase_user(me)
+
+    @plugin.method("bot.add")
+    def add_bot(ctx: Context, me: Object, name: str) -> None:
+        ctx.bot(name).join("table", hears=hear)
+
+    @plugin.internal
+    def hear(ctx: Context, me: Object, room: str, sender: str, seq: int, fields: dict[str, Any]) -> None:
+        ctx.log.info(f"{me.named} hears {fields['text']}")
+
+    world = TestWorld([plugin])
+    clients = [world.login(name) for name in names]
+    for client in clients:
+        client.join("table")
+
+    def run(script):
+        scripts.append(script)
+        reply = clients[0].call("table.run", room="table")
+        world.advance(0.11)
+        return reply
+
+    return world, run, *clients
+
+
+def lines(client):
+    return [event["text"] for event in client.events() if event["msg"] == "room.message"]
+
+
+@pytest.mark.parametrize("name", ["cards", "units"])
+def test_a_viewer_does_not_notice_that_others_see_its_entry(name):
+    _, run, ann, bob = table("ann", "bob")
+    run(lambda room, ctx: getattr(room, name).update(c=Card(1, "bob")))
+    bob.events()
+    run(lambda room, ctx: setattr(getattr(room, name)["c"], "audience", "ann bob"))
+    assert ann.shared("table")[name] == {"c": {"rank": 1}}
+    assert bob.events() == []
+
+
+def test_a_new_teammate_does_not_learn_what_the_team_saw_before():
+    _, run, _, bob = table("ann", "bob")
+    run(lambda room, ctx: (room.sides.update(ann="#red"), room.units.update(spy=Card(1, "#red"))))
+    run(lambda room, ctx: (room.units.clear(), room.sides.update(bob="#red")))
+    assert "spy" not in str(bob.events())
+
+
+def test_a_former_member_watches_like_any_spectator():
+    _, run, _, bob = table("ann", "bob")
+    run(lambda room, ctx: (room.sides.update(bob="#red"), room.cards.update(c=Card(1, "#red"))))
+    run(lambda room, ctx: room.hands.update(bob=5))
+    bob.call("room.leave", room="table")
+    bob.join("table", watch=True)
+    assert bob.shared("table")["hands"] == bob.shared("table")["cards"] == {}
+    bob.join("table")
+    assert bob.shared("table")["hands"] == {"bob": 5} and list(bob.shared("table")["cards"]) == ["c"]
+
+
+def test_audiences_work_in_a_room_that_hides_names():
+    _, run, ann, bob = table("ann", "bob", names=False)
+
+    def deal(room, ctx):
+        key = ctx.room().member(ctx.objects.user("bob")).key
+        room.cards["c"] = Card(1, key)
+        ctx.room().send_to(key, text="yours")
+
+    run(deal)
+    assert (ann.shared("table")["cards"], lines(ann)) == ({}, [])
+    assert (list(bob.shared("table")["cards"]), lines(bob)) == (["c"], ["yours"])
+
+
+@pytest.mark.parametrize("fast", [False, True])
+def test_an_update_that_adds_an_audience_hides_the_existing_entries(fast):
+    cards = {"deck": Card(1), "hand": Card(2, "ann")}
+    world = TestWorld([room_with(dict[str, Card], cards, fast=fast)])
+    ann = world.login("ann")
+    ann.join("table")
+    assert len(ann.shared("table")["cards"]) == 2
+    hidden = room_with(dict[str, Card], cards, version="2", fast=fast, seen_by="audience")
+    world.use([hidden], allow_harm=True)
+    world.advance(0.11)
+    assert ann.shared("table")["cards"] == {"hand": {"rank": 2}}
+
+
+# --- events ---
+
+
+def test_an_event_goes_to_the_team_as_it_is_at_the_call():
+    _, run, ann, bob = table("ann", "bob")
+    run(lambda room, ctx: room.sides.update(ann="#wolves"))
+
+    def convert(room, ctx):
+        ctx.room().send_to("#wolves", text="take bob", to="a field like any other")
+        room.sides = {"bob": "#wolves"}
+        ctx.room().send_to(["#wolves"], text="welcome")
+        ctx.room().send_to("", text="to nobody")
+        ctx.room().send(text="morning")
+
+    run(convert)
+    assert (lines(ann), lines(bob)) == (["take bob", "morning"], ["welcome", "morning"])
+    assert ann.rooms == bob.rooms == {"table": 4}
+
+
+def test_history_and_the_end_of_a_membership_replay_only_a_viewers_own_events():
+    world, run, _, bob = table("ann", "bob")
+    fan = world.login("fan")
+    fan.join("table", watch=True)
+    world.drop(bob)
+    world.drop(fan)
+    run(lambda room, ctx: room.sides.update(bob="#blue", fan="#red"))
+    run(lambda room, ctx: [ctx.room().send_to(team, text=team) for team in ("#red", "#blue", "#spectators")])
+    run(lambda room, ctx: [ctx.room().leave(ctx.objects.user(name)) for name in ("bob", "fan")])
+    world.restart(1)
+    world.resume(bob)
+    world.resume(fan)
+    run(lambda room, ctx: room.sides.update(late="#red"))
+    late = world.login("late")
+    late.join("table", history=10)
+    assert (lines(bob), lines(fan), lines(late)) == (["#blue"], ["#spectators"], [])
+
+
+def test_only_the_bots_in_the_audience_hear_an_event():
+    world, run, ann = table("ann")
+    for name in ("wolf", "sheep"):
+        ann.call("bot.add", name=name)
+    run(lambda room, ctx: ctx.room().send_to("wolf", text="tonight"))
+    assert [text for _, text, _ in world.logged] == ["wolf hears tonight"]
+
+
+def test_erasing_the_sender_does_not_reveal_that_an_event_existed():
+    world, run, ann, _ = table("ann", "bob")
+    run(lambda room, ctx: ctx.room().send_to("bob", text="psst"))
+    assert ann.call("me.erase")["status"] == 0
+    world.advance(5)
+    again = world.login("bob")
+    again.join("table", history=10)
+    assert [event for event in again.events() if event["msg"] != "room.shared"] == []
+
+
+def test_send_to_fails_in_other_handlers_and_for_other_values():
+    world, run, ann = table("ann")
+    ann.call("outside.whisper")
+    run(lambda room, ctx: ctx.room().send_to(ctx.room().members(), text="psst"))
+    run(lambda room, ctx: ctx.room().send_to(None, text="psst"))
+    outside, members, none = world.incidents.values()
+    assert "only in the room's own methods" in outside
+    assert "such as member.key" in members and "such as member.key" in none
+    assert lines(ann) == []
+
+
+# --- upgrades ---
+
+
+def test_no_event_with_an_audience_exists_while_the_previous_release_may_run():
+    world, run, ann, bob = table("ann", "bob")
+    world._cluster.set_level(OLDEST)
+    run(lambda room, ctx: ctx.room().send_to("ann", text="psst"))
+    assert "upgrade --finish" in "".join(world.incidents.values())
+    assert lines(ann) == lines(bob) == []
+
+
+def test_audiences_and_teams_wait_for_the_end_of_an_upgrade():
+    for plugin in (room_with(dict[str, Card], seen_by="audience"), room_with(dict[str, str], teams=True)):
+        assert needed_features(assemble([plugin]))["game"][0] == FeatureLevel.SAFE_RULES
+    assert not needed_features(assemble([room_with(dict[str, Card], owner=True)]))
+
+
+# --- mistakes ---
+
+
+@pytest.mark.parametrize(
+    ("sides", "advice"),
+    [({"ann": "wolves"}, "such as '#red', unlike 'wolves'"), ({"#red": "#blue"}, "its keys are member keys")],
+)
+def test_a_wrong_team_fails_the_handler_or_the_load(sides, advice):
+    world, run, _ = table("ann")
+    assert run(lambda room, ctx: room.sides.update(sides))["status"] != 0
+    assert advice in "".join(world.incidents.values())
+    with pytest.raises(PluginLoadError, match=advice):
+        TestWorld([room_with(dict[str, str], sides, teams=True)])
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        lambda room, ctx: room.cards.update(c=Card(1, "ann wolves")),
+        lambda room, ctx: room.units.update(c=Card(1, "#wolfs")),
+        lambda room, ctx: room.hands.update({"#wolfs": 1}),
+        lambda room, ctx: ctx.room().send_to("wolves"),
+    ],
+)
+def test_an_audience_that_names_nobody_is_reported_once(mistake):
+    _, run, _ = table("ann")
+    run(lambda room, ctx: room.sides.update(ann="#wolves"))
+    with pytest.warns(UserWarning, match=r"'(#wolfs|wolves)', which is no .*teams: #wolves") as caught:
+        run(mistake)
+        run(mistake)
+    assert len(caught) == 1
+
+
+def test_entries_that_a_room_begins_with_are_checked_too():
+    world = TestWorld([room_with(dict[str, Card], {"c": Card(1, "#red")}, seen_by="audience")])
+    with pytest.warns(UserWarning, match="an entry of `cards` is addressed to '#red'"):
+        world.login("ann").join("table")
+
+
+@pytest.mark.parametrize("team", [Side, Literal["#red", "#blue"], set[Side] | None])
+def test_a_team_in_the_annotation_may_be_empty(team):
+    plugin = Plugin("game", "1")
+    annotations = {"sides": dict[str, team], "flags": dict[str, Card]}
+    fields = {"sides": shared({}, teams=True), "flags": shared({"f": Card(1, "#blue")}, seen_by="audience")}
+    plugin.room("field")(type("Field", (RoomObject,), {"__annotations__": annotations, **fields}))
+    ann = TestWorld([plugin]).login("ann")
+    assert ann.shared(ann.join("field"))["flags"] == {}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "options"),
+    [
+        (dict[str, Card], {"seen_by": "audiences"}),
+        (dict[str, Card], {"seen_by": "rank"}),
+        (dict[str, Card], {"seen_by": True}),
+        (dict[str, Card], {"seen_by": None}),
+        (dict[str, Card], {"seen_by": ["audience"]}),
+        (dict[str, Card | None], {"seen_by": "audience"}),
+        (dict[str, Any], {"seen_by": "audience"}),
+        (dict[str, Card], {"seen_by": "audience", "fast": True, "at": ("rank", "rank")}),
+        (dict[str, int], {"teams": True}),
+        (dict[str, Suit], {"teams": True}),
+        (dict[str, str], {"teams": True, "fast": True}),
+    ],
+)
+def test_wrong_declarations_are_refused(annotation, options):
+    with pytest.raises(PluginLoadError, match=r"`seen_by`|`teams`"):
+        TestWorld([room_with(annotation, **options)])
