@@ -36,6 +36,8 @@ class Teams:
         self.by_own_name: dict[str, set[str]] = {}
         self.members: dict[str, list[str]] = {}
         """The own names in each team."""
+        self.sessions: dict[str, frozenset[int]] = {}
+        """A cache of the sessions in each team. A change of any viewer drops it."""
         for field in fields:
             for own, teams in field.items():
                 own_teams = self.by_own_name.setdefault(own, set())

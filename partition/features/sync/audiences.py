@@ -25,12 +25,15 @@ def own_name(viewer: Viewer, key: str) -> str:
     return SPECTATORS if viewer.watches else key
 
 
-def viewers_in(room: Room, teams: Teams, audience: Iterable[str]) -> Iterable[Viewer]:
-    """Return the viewers that have one of these names."""
-    names = teams.with_members(audience)
-    if ALL in names:
-        return room.viewers.values()
-    return [viewer for name in names for viewer in room.viewers_of(name)]
+def sessions_named(room: Room, teams: Teams, name: str) -> Iterable[int]:
+    """Return the sessions that have a name."""
+    if name == ALL:
+        return room.viewers
+    if name not in teams.members:
+        return room.viewers_of(name)
+    if name not in teams.sessions:
+        teams.sessions[name] = NOBODY.union(*map(room.viewers_of, teams.with_members([name])))
+    return teams.sessions[name]
 
 
 def audience_of(field: Shared, key: str, entry: Any) -> Iterable[str]:
@@ -67,7 +70,7 @@ class EntrySplit:
         self._teams = teams
         self._name = name
         self._field = field
-        self._sessions: dict[Hashable, Sessions] = {}
+        self._sessions: dict[tuple[str, ...], Sessions] = {}
         """A cache, by audience."""
         self._deltas: dict[Sessions, dict[str, Any]] = {}
 
@@ -122,11 +125,17 @@ class EntrySplit:
     def _sessions_of(self, key: str, entries: Any) -> Sessions:
         if key not in entries:
             return NOBODY
-        names = tuple(audience_of(self._field, key, entries[key]))
-        if names not in self._sessions:
-            viewers = viewers_in(self._room, self._teams, names)
-            self._sessions[names] = frozenset([viewer.session for viewer in viewers])
-        return self._sessions[names]
+        return self._sessions_in(tuple(audience_of(self._field, key, entries[key])))
+
+    def _sessions_in(self, audience: tuple[str, ...]) -> Sessions:
+        sessions = self._sessions.get(audience)
+        if sessions is None:
+            if len(audience) == 1:
+                sessions = frozenset(sessions_named(self._room, self._teams, audience[0]))
+            else:
+                sessions = NOBODY.union(*(self._sessions_in((name,)) for name in audience))
+            self._sessions[audience] = sessions
+        return sessions
 
     def _values(self, sessions: Sessions) -> Any:
         return self._deltas.setdefault(sessions, {}).setdefault("set", {}).setdefault(self._name, {})

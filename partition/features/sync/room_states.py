@@ -111,7 +111,7 @@ class RoomStates:
             return NOBODY
         former = teams_in(kind, shared_state(kind, change.former))
         room.teams = teams_in(kind, shared_state(kind, change.image))
-        return {viewer.session for own in room.teams.moved_since(former) for viewer in room.viewers_of(own)}
+        return NOBODY.union(*map(room.viewers_of, room.teams.moved_since(former)))
 
     def _read_teams(self, room: Room, kind: Kind) -> Teams:
         room.teams = teams_in(kind, shared_state(kind, self._store.image(room.object)) if kind.teams else {})

@@ -15,13 +15,14 @@ is *spatial*: a viewer with a *view* (an area of interest) sees only the entries
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence, Set
-from typing import Any, cast
+from collections import defaultdict
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence, Set
+from typing import Any
 
 from connserver.plugin.rooms import Shared
 from connserver.protocol.model import Message
 from partition.features.rooms.room import Room, Viewer
-from partition.features.sync.audiences import EntrySplit, audience_of, edits_in, viewers_in, without
+from partition.features.sync.audiences import EntrySplit, audience_of, edits_in, sessions_named, without
 from partition.objects.schema.kinds import Field
 from partition.objects.teams import Teams
 
@@ -108,7 +109,7 @@ class Visibility:
             return
 
         # Sort the parts by who gets them.
-        for_session: dict[int, list[Part]] = {session: [] for session in own}
+        for_session: defaultdict[int, list[Part]] = defaultdict(list, {session: [] for session in own})
         for_everyone = [COMMON] if COMMON in parts else []
         for_unlimited: list[Part] = []
         for part in parts:
@@ -118,14 +119,11 @@ class Visibility:
                 continue  # the common part
             if type(key) is tuple:
                 continue  # filtered for a view, so `own` says who gets it
-            is_spatial = field.at is not None
-            if is_spatial and not field.roles:
+            if field.at is not None and not field.roles:
                 for_unlimited.append(part)
                 continue
-            for session in self._recipients(room, teams, field, key):
-                # A viewer in `own` gets filtered parts instead of the entire field.
-                if not (is_spatial and session in own):
-                    for_session.setdefault(session, []).append(part)
+            for session in _recipients(room, teams, field, key, own):
+                for_session[session].append(part)
 
         # Broadcast to the sessions without parts of their own. No session gets more than one message.
         excluded = {*for_session, *left_out}
@@ -134,37 +132,21 @@ class Visibility:
             visible = [*for_everyone, *for_unlimited]
             yield room.connections_of(unlimited), _joined([parts[part] for part in visible])
             excluded.update(unlimited)
-        if for_everyone:
+        if for_everyone and not excluded.issuperset(room.viewers):
             yield room.connections_except(excluded), parts[COMMON]
 
         # The remaining sessions share a message if they see the same parts.
-        sessions_by_parts: dict[tuple[Part, ...], list[int]] = {}
+        sessions_by_parts: defaultdict[tuple[Part, ...], list[int]] = defaultdict(list)
         for session, private_parts in for_session.items():
-            if session in left_out:
-                continue
-            unfiltered_parts = for_unlimited if session in room.unlimited else ()
-            spatial_parts = own.get(session, unfiltered_parts)
-            sessions_by_parts.setdefault((*for_everyone, *private_parts, *spatial_parts), []).append(session)
+            if own or for_unlimited:
+                private_parts += own.get(session, for_unlimited if session in room.unlimited else ())
+            if session not in left_out:
+                sessions_by_parts[*for_everyone, *private_parts].append(session)
         for combination, sessions in sessions_by_parts.items():
             if len(combination) == 1:
                 yield room.connections_of(sessions), parts[combination[0]]
             elif combination:
                 yield room.connections_of(sessions), _joined([parts[part] for part in combination])
-
-    @staticmethod
-    def _recipients(room: Room, teams: Teams, field: Shared, key: Any) -> Iterable[int]:
-        """Return the sessions that get this part of a field."""
-        viewers: Iterable[Viewer]
-        if field.seen_by and not field.roles:
-            return cast(Iterable[int], key)
-        if field.seen_by:
-            viewers = map(room.viewers.__getitem__, key)
-        elif field.owner:
-            viewers = viewers_in(room, teams, (key,)) if key.startswith("#") else room.viewers_of(key)
-        else:
-            viewers = (room.viewers if field.at is None else room.unlimited).values()
-        roles = field.roles
-        return [viewer.session for viewer in viewers if not roles or not roles.isdisjoint(viewer.roles)]
 
     def may_see(self, field: str, viewer: Viewer) -> bool:
         """Whether a viewer has a role for a field."""
@@ -186,6 +168,22 @@ class Visibility:
             elif _may_see(field, viewer):
                 seen[name] = _visible_entries(field, value, names) if field.is_by_entry else value
         return seen
+
+
+def _recipients(room: Room, teams: Teams, field: Shared, key: Any, own: Container[int]) -> Iterable[int]:
+    """Return the sessions that get a part of a field. Those in `own` get filtered parts of a spatial one."""
+    sessions: Iterable[int]
+    if field.seen_by:
+        sessions = key
+    elif field.owner:
+        sessions = sessions_named(room, teams, key)
+    elif field.at is None:
+        sessions = room.viewers
+    else:
+        sessions = (session for session in room.unlimited if session not in own)
+    if not field.roles:
+        return sessions
+    return [session for session in sessions if not field.roles.isdisjoint(room.viewers[session].roles)]
 
 
 def _visible_entries(field: Shared, entries: Any, names: Set[str]) -> Message:

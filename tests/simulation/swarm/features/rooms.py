@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from connserver.admin import rooms
-from connserver.plugin.rooms import member_key
 from connserver.protocol.ids import named_id
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
@@ -18,7 +17,7 @@ PLAZA = "plaza"
 class Rooms(Feature):
     def prepare(self) -> None:
         for player in self.run.players:
-            player.listeners.append(partial(_check_whisper, player))
+            player.listeners.append(partial(_check_whisper, {}))
         for player in self.run.players[1:5]:
             player.join("arena")
             player.join(PLAZA)
@@ -100,7 +99,9 @@ class Rooms(Feature):
         require(seen == reply["shared"], "a room's mirror differs", player.user, room, seen, reply)
 
 
-def _check_whisper(player: Player, event: Fields, mirror: Fields | None) -> None:
+def _check_whisper(keys: dict[str, str], event: Fields, mirror: Fields | None) -> None:
+    """`keys` has one player's member key in each room."""
+    if event["msg"] == "room.shared" and "key" in event:
+        keys[event["room"]] = event["key"]
     if "whisper" in event:
-        key = member_key(player.user, named_id("user", player.user))
-        require(key in event["whisper"], "an event reaches another team", player.user, event)
+        require(keys.get(event["room"]) in event["whisper"], "an event reaches another team", keys, event)
