@@ -116,7 +116,7 @@ class Room(Shares[S]):
 
     @property
     def seq(self) -> int:
-        """The sequence number of the newest event in `events()`."""
+        """The sequence number of the newest event in `events()`, or of a later one for other members."""
         return max(0, self.stream.last)
 
     async def call(self, method: str, /, **fields: Value) -> Message:
@@ -237,11 +237,12 @@ class Room(Shares[S]):
             self._inputs.state_received(message)
             self._change(message)
         elif msg == "room.message" and seq > max(0, self.stream.last):
-            # The room may replay less history than the join has asked for, which is no gap.
-            self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
-            self._start_seq = min(seq, self._start_seq)
+            self._advance_to(seq)
             fields = {key: value for key, value in message.items() if key not in _EVENT_ENVELOPE}
             self.stream.number(seq, RoomMessage(self.name, seq, text(message, "from"), fields))
+        elif msg == "room.gap" and message.get("hidden") and integer(message, "to") > self.stream.last:
+            self._advance_to(integer(message, "from"))
+            self.stream.last = integer(message, "to")  # silently, because the events are for other members
         elif msg == "room.gap" and self.stream.last >= 0:
             self.stream.skip(integer(message, "from"), integer(message, "to"), Loss.GONE)
         elif msg == "room.anew":
@@ -257,6 +258,13 @@ class Room(Shares[S]):
             self._end(text(message, "reason"))
             return
         self._is_member = True
+
+    def _advance_to(self, seq: int) -> None:
+        """Position the stream just before event `seq`, and report the events that this skips."""
+        # The room may replay less history than the join has asked for, which is no gap.
+        self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
+        self._start_seq = min(seq, self._start_seq)
+        self.stream.skip(0, seq - 1, Loss.SKIPPED)
 
     def _set_values(self, changes: list[Change], time: float = 0.0, *, whole: bool = False) -> None:
         """Apply changes to volatile values. With `whole`, values that are not listed are removed."""

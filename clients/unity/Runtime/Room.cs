@@ -189,7 +189,12 @@ namespace ConnServer
                         ReceiveMessage(message, seq);
                     break;
                 case "room.gap":
-                    if (Events.Last >= 0)
+                    if (message.GetFlag("hidden") && message.GetInteger("to") > Events.Last)  // for other members
+                    {
+                        AdvanceTo(message.GetInteger("from"));
+                        Events.Last = message.GetInteger("to");
+                    }
+                    else if (Events.Last >= 0)
                         Events.Skip(message.GetInteger("from"), message.GetInteger("to"), "gone");
                     break;
                 case "room.anew":
@@ -223,11 +228,18 @@ namespace ConnServer
 
         void ReceiveMessage(Map message, long seq)
         {
-            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, startSeq));
-            startSeq = Math.Min(seq, startSeq);
+            AdvanceTo(seq);
             var received = new RoomMessage(
                 message.GetText("from"), message.Without("msg", "room", "seq", "from"), seq);
             Events.Add(seq, () => MessageReceived?.Invoke(received));
+        }
+
+        /// <summary>Moves to just before an event. Skipped ones are a gap, unless they predate the join.</summary>
+        void AdvanceTo(long seq)
+        {
+            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, startSeq));
+            startSeq = Math.Min(seq, startSeq);
+            Events.Skip(0, seq - 1, "skipped");
         }
 
         internal void End(string why)
