@@ -62,6 +62,11 @@ def named_id(kind: str, name: str) -> ObjectId:
     return ObjectId(int.from_bytes(digest, "big") | FIRST_NAMED_LOCAL)
 
 
+def room_object_id(room: str) -> ObjectId:
+    """The id of the object of a room with this name."""
+    return object_id(partition_of(named_id("room", room)), local_of(named_id("room.object", room)))
+
+
 def format_oid(oid: int) -> str:
     """An id as sixteen lower-case hex digits, as it is shown everywhere."""
     return f"{oid:016x}"

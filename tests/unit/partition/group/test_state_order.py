@@ -11,9 +11,8 @@ import pytest
 from connserver import Context, Member, Object, Plugin, RoomObject, every, method, shared
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.cluster.messages.updates import message_for
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import named_id, room_object_id
 from connserver.protocol.shared_changes import apply
-from partition.declared.plugin_table import room_object_id
 from partition.features.sync import interest
 from partition.loading.assembly import assemble
 from tests.support.shards import Shards, as_gateway
