@@ -370,6 +370,11 @@ def room_method(
     services: BuiltinServices, session: Session, request: PendingRequest, fields: Message
 ) -> None:
     """Call a method that a plugin declares for a room."""
+    if "room" not in fields:
+        kinds = [each.room for each in services.core.plugins.client_methods() if each.name == request.msg]
+        noun = "world" if kinds[0] in services.core.plugins.worlds else "room"
+        remedy = f"call it on the {noun} that you have joined, not on the client, or pass its name as `room`"
+        raise ClientError("bad_argument", f"{request.msg} is a {noun} method of {', '.join(kinds)}; {remedy}")
     room = _room(session, fields)
     _require_member(session, room)
     world = services.core.plugins.worlds.get(room)
