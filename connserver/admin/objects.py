@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 
 from connserver.admin.client import Admin
 from connserver.admin.entities import read_object, stored_id
@@ -15,6 +16,7 @@ from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord, Empty, GameFields, GameValue
 from connserver.cluster.admin_api.objects import (
     DeleteObject,
+    GetObject,
     GetTransients,
     ListKinds,
     ListObjects,
@@ -26,8 +28,9 @@ from connserver.cluster.admin_api.objects import (
 )
 from connserver.cluster.admin_api.status import GetWorkerUsage
 from connserver.errors import ClusterError, NotFound
-from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
+from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid, resolve_room_name, room_object_id
 from connserver.protocol.names import RESET_PASSWORD
+from connserver.protocol.watch_rooms import room_id
 
 
 class KindCount(AdminRecord):
@@ -44,35 +47,38 @@ class KindCounts(AdminRecord):
     states: list[str]
 
 
-def parse_object(text: str) -> tuple[int, str]:
-    """Parse an object id or KIND:NAME, and return the id and the name, if any. Raises ValueError."""
-    if is_oid(text):
-        return parse_oid(text), ""
-    kind, _, name = text.partition(":")
-    if not kind or not name:
-        raise ValueError("must be an object id or KIND:NAME, such as user:ann")
-    return named_id(kind, name), name
+class RoomWithoutObject(NotFound):
+    """A room was named in place of an object, but has none."""
 
 
 def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
-    """Like `parse_object`, but also for a renamed kind and that of users, whose ids have another prefix."""
-    oid, name = parse_object(text)
-    kind = text.partition(":")[0]
-    if not name or kind == "user":
-        return oid, name
-    details = admin.call(ListKinds(group=admin.groups.of(oid))).details
+    """Return the id for an id, KIND:NAME or a room's name, and the NAME, if any. Raises NotFound.
+
+    The object need not exist, so that a call can create it, and history can show a deleted one.
+    """
+    if is_oid(text):
+        return parse_oid(text), ""
+    kind, _, name = text.partition(":")
+    if kind == "user" and name:
+        return named_id(kind, name), name
+    details = admin.call(ListKinds(group=admin.groups.of(named_id(kind, name)))).details
+    exists = partial(_exists, admin)
+    room_object = room_object_id(resolve_room_name(text, exists))
+    if kind in (details.rooms or ()) or (details.rooms is None and exists(room_object)):
+        return room_object, ""
     stored = details.renamed.get(kind, kind)
-    return named_id("user" if stored == details.user else stored, name), name
+    oid = named_id("user" if stored == details.user else stored, name)
+    if stored not in details.declared and exists(room_id(text)) and not exists(oid):
+        raise RoomWithoutObject(f"the room {text} has no object; use `cs-cluster room show` for it")
+    if not (kind and name):
+        raise NotFound(f"{text!r} is not an object id, a room's name, or KIND:NAME such as user:ann")
+    return oid, name
 
 
-def as_id(admin: Admin, text: str) -> str:
-    """Return the id for KIND:NAME, and any other text as it is, for the cluster to judge."""
-    return format_oid(resolve_object(admin, text)[0]) if is_named(text) else text
-
-
-def is_named(text: str) -> bool:
-    """Whether a text has the form KIND:NAME."""
-    return text[:1].isalpha() and all(text.partition(":"))
+def _exists(admin: Admin, oid: int) -> bool:
+    with suppress(NotFound):
+        return bool(admin.call(GetObject(oid=format_oid(oid))))
+    return False
 
 
 @operation("kind.list", VIEWER, Effect.READS)
@@ -90,16 +96,14 @@ def count_kinds(admin: Admin) -> KindCounts:
 
 @operation("object.get", VIEWER, Effect.READS)
 def get_object(admin: Admin, oid: Name) -> StoredObject:
-    """Read an object, given by id or as KIND:NAME. Raises NotFound."""
-    number, name = resolve_object(admin, oid)
+    """Read an object, given by id, as KIND:NAME or by its room's name. Raises NotFound."""
+    number, _ = resolve_object(admin, oid)
     try:
         return read_object(admin, number)
     except NotFound:
-        if name:
-            raise NotFound(
-                f"there is no object {oid}; `cs-cluster object list` shows those of a kind"
-            ) from None
-        raise
+        if is_oid(oid):
+            raise
+        raise NotFound(f"there is no object {oid}; see `cs-cluster object list` or `room list`") from None
 
 
 def stored_kind(admin: Admin, oid: str) -> str:
@@ -112,7 +116,8 @@ def stored_kind(admin: Admin, oid: str) -> str:
 @operation("object.transients", VIEWER, Effect.READS)
 def get_transients(admin: Admin, oid: Name) -> TransientFields:
     """Read the current values of an object's fast and transient fields."""
-    return admin.call(GetTransients(group=admin.groups.of(parse_oid(oid)), oid=oid))
+    number, _ = resolve_object(admin, oid)
+    return admin.call(GetTransients(group=admin.groups.of(number), oid=format_oid(number)))
 
 
 @operation("object.list", VIEWER, Effect.READS)
@@ -146,10 +151,10 @@ def put_object(
     admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
 ) -> ObjectWritten:
     """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`."""
-    if is_named(oid):
+    if oid != "new" and not is_oid(oid):
         oid = get_object(admin, oid).oid  # it must exist, because a new object would lack its name
-    near = as_id(admin, near or "")
-    target = "" if oid == "new" else _follow(admin, oid)
+    near = format_oid(resolve_object(admin, near)[0]) if near else ""
+    target = "" if oid == "new" else stored_id(admin, parse_oid(oid))
     operator = admin.operator.name
     written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near, operator=operator))
     if not target:
@@ -161,12 +166,13 @@ def put_object(
 @stamped
 def delete_object(admin: Admin, oid: Name) -> Empty:
     """Delete an object. Raises NotFound."""
-    return admin.call(DeleteObject(oid=_follow(admin, as_id(admin, oid)), operator=admin.operator.name))
+    number, _ = resolve_object(admin, oid)
+    return admin.call(DeleteObject(oid=stored_id(admin, number), operator=admin.operator.name))
 
 
 @operation("object.call", OPERATOR, Effect.DISRUPTS)
 def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {}) -> GameValue:  # noqa: B006
-    """Run an internal method on an object, given by id or as KIND:NAME, and return its result."""
+    """Run an internal method on an object, given by id or name, and return its result."""
     oid, name = resolve_object(admin, object)
     if not name:
         oid = parse_oid(stored_id(admin, oid))
@@ -175,8 +181,3 @@ def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {
         if account is not None and oid == named_id(name_kind(account.part), name):
             oid, name = account.oid, account.name  # account names are stored case-folded
     return call_method(admin, oid, method, fields, name)
-
-
-def _follow(admin: Admin, oid: str) -> str:
-    """Return the id under which an object is stored. The cluster rejects a malformed id."""
-    return stored_id(admin, parse_oid(oid)) if is_oid(oid) else oid

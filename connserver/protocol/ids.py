@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
 from hashlib import blake2b
 from typing import NewType
+
+from connserver.protocol.names import composed
 
 ObjectId = NewType("ObjectId", int)
 PartitionId = NewType("PartitionId", int)
@@ -65,6 +67,16 @@ def named_id(kind: str, name: str) -> ObjectId:
 def room_object_id(room: str) -> ObjectId:
     """The id of the object of a room with this name."""
     return object_id(partition_of(named_id("room", room)), local_of(named_id("room.object", room)))
+
+
+def resolve_room_name(text: str, exists: Callable[[int], bool]) -> str:
+    """The name of the room that an operator or a test means by a string that begins with a room kind.
+
+    Unless a room has exactly this name, it is normalized, and can be KIND:NAME, as in `match:match:k3f9`.
+    """
+    kind, _, name = text.partition(":")
+    room = composed(name if name.partition(":")[0] == kind else text)
+    return text if room == text or exists(room_object_id(text)) else room
 
 
 def format_oid(oid: int) -> str:

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 from msgspec.structs import replace
 
-from connserver import Object, Plugin, Ref, sensitive
+from connserver import Object, Plugin, Ref, RoomObject, sensitive
 from connserver.admin.objects import delete_object, get_object, list_objects
 from connserver.admin.past import answers, object_file
 from connserver.admin.past.answers import PastAdmin
@@ -42,6 +42,11 @@ class Player(Object):
 @plugin.kind("pet")
 class Pet(Object):
     owner: Ref[Player] | None = None
+
+
+@plugin.room("match", members=(1, 2))
+class Match(RoomObject):
+    pass
 
 
 @plugin.method("game.begin")
@@ -95,6 +100,11 @@ def test_objects_are_masked_and_paged_as_by_a_worker(world, past_of):
     assert not list_objects(past, search="example.com").rows
     with pytest.raises(ClusterError, match="does not execute"):
         delete_object.function(past, first.rows[0].oid)
+
+
+def test_a_room_is_found_by_its_name(world, past_of):
+    register(world, "bob").join("match:k3")
+    assert get_object(past_of(world), "match:k3") == get_object(operator(world), "match:k3")
 
 
 def test_a_field_that_has_become_sensitive_is_hidden(world, past_of):

@@ -18,7 +18,6 @@ from connserver.cli import group
         ("undo --user ann --since soon", "'soon' is not a valid time; use, for example,"),
         ("undo --user ann --since 2999-01-01", "is in the future"),
         ("undo --action 5", "is not a valid UUID"),
-        ("object history nothing", "must be an object id or KIND:NAME"),
     ],
 )
 def test_mistakes_are_explained(arguments: str, message: str) -> None:
