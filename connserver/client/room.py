@@ -237,11 +237,14 @@ class Room(Shares[S]):
             self._inputs.state_received(message)
             self._change(message)
         elif msg == "room.message" and seq > max(0, self.stream.last):
-            self._advance_to(seq)
+            # The room may replay less history than the join has asked for, which is no gap.
+            self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
+            self._start_seq = min(seq, self._start_seq)
             fields = {key: value for key, value in message.items() if key not in _EVENT_ENVELOPE}
             self.stream.number(seq, RoomMessage(self.name, seq, text(message, "from"), fields))
         elif msg == "room.gap" and message.get("hidden") and integer(message, "to") > self.stream.last:
-            self._advance_to(integer(message, "from"))
+            self.stream.skip(self._start_seq + 1, integer(message, "from") - 1, Loss.SKIPPED)
+            self._start_seq = min(integer(message, "from"), self._start_seq)
             self.stream.last = integer(message, "to")  # silently, because the events are for other members
         elif msg == "room.gap" and self.stream.last >= 0:
             self.stream.skip(integer(message, "from"), integer(message, "to"), Loss.GONE)
@@ -258,13 +261,6 @@ class Room(Shares[S]):
             self._end(text(message, "reason"))
             return
         self._is_member = True
-
-    def _advance_to(self, seq: int) -> None:
-        """Position the stream just before event `seq`, and report the events that this skips."""
-        # The room may replay less history than the join has asked for, which is no gap.
-        self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
-        self._start_seq = min(seq, self._start_seq)
-        self.stream.skip(0, seq - 1, Loss.SKIPPED)
 
     def _set_values(self, changes: list[Change], time: float = 0.0, *, whole: bool = False) -> None:
         """Apply changes to volatile values. With `whole`, values that are not listed are removed."""

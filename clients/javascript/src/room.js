@@ -108,10 +108,12 @@ export class Room extends Shares {
   #eventReceived({ msg, room, seq, from: sender, ...fields }) {
     if (msg === "room.message") {
       if (seq <= this.last) return;
-      this.#advanceTo(seq);
+      this.stream.last = max(this.last, min(seq - 1, this.#startSeq));
+      this.#startSeq = min(seq, this.#startSeq);
       this.stream.number(seq, { kind: "RoomMessage", room, seq, sender, fields });
     } else if (msg === "room.gap" && fields.hidden && fields.to > this.last) {
-      this.#advanceTo(sender);
+      this.stream.skip(this.#startSeq + 1, sender - 1, "skipped");
+      this.#startSeq = min(sender, this.#startSeq);
       this.stream.last = fields.to;  // silently, because the events are for other members
     } else if (msg === "room.anew") this.stream.last = min(this.last, seq);
     else if (msg === "room.gap" && this.last >= 0) this.stream.skip(sender, fields.to, "gone");
@@ -123,13 +125,6 @@ export class Room extends Shares {
       return this.end(fields.reason);
     }
     this.isMember = true;
-  }
-
-  /** Positions the stream just before event `seq`. Skipped events are a gap, unless they predate the membership. */
-  #advanceTo(seq) {
-    this.stream.last = max(this.last, min(seq - 1, this.#startSeq));
-    this.#startSeq = min(seq, this.#startSeq);
-    this.stream.skip(0, seq - 1, "skipped");
   }
 
   /** Ends the membership and its event stream. */

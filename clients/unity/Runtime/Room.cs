@@ -189,10 +189,11 @@ namespace ConnServer
                         ReceiveMessage(message, seq);
                     break;
                 case "room.gap":
-                    if (message.GetFlag("hidden") && message.GetInteger("to") > Events.Last)  // for other members
+                    if (message.GetFlag("hidden") && message.GetInteger("to") > Events.Last)
                     {
-                        AdvanceTo(message.GetInteger("from"));
-                        Events.Last = message.GetInteger("to");
+                        Events.Skip(startSeq + 1, message.GetInteger("from") - 1, "skipped");
+                        startSeq = Math.Min(message.GetInteger("from"), startSeq);
+                        Events.Last = message.GetInteger("to");  // silently, because the events are for other members
                     }
                     else if (Events.Last >= 0)
                         Events.Skip(message.GetInteger("from"), message.GetInteger("to"), "gone");
@@ -228,18 +229,11 @@ namespace ConnServer
 
         void ReceiveMessage(Map message, long seq)
         {
-            AdvanceTo(seq);
+            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, startSeq));
+            startSeq = Math.Min(seq, startSeq);
             var received = new RoomMessage(
                 message.GetText("from"), message.Without("msg", "room", "seq", "from"), seq);
             Events.Add(seq, () => MessageReceived?.Invoke(received));
-        }
-
-        /// <summary>Moves to just before an event. Skipped ones are a gap, unless they predate the join.</summary>
-        void AdvanceTo(long seq)
-        {
-            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, startSeq));
-            startSeq = Math.Min(seq, startSeq);
-            Events.Skip(0, seq - 1, "skipped");
         }
 
         internal void End(string why)

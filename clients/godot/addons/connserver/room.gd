@@ -227,13 +227,15 @@ func _received(message: Dictionary, history := 0) -> void:
 				return
 			_inputs.state_received(message, _change(message))
 		"room.message" when number > maxi(0, _events.last):
-			_advance_to(number)
+			_events.last = maxi(_events.last, mini(number - 1, _start_seq))
+			_start_seq = mini(number, _start_seq)
 			var fields := message.duplicate()
 			for field in ["msg", "room", "seq", "from"]:
 				fields.erase(field)
 			_events.number(number, [message.from, fields, number])
 		"room.gap" when message.get("hidden", false) and int(message.to) > _events.last:
-			_advance_to(int(message.from))
+			_events.skip(_start_seq + 1, int(message.from) - 1, "skipped")
+			_start_seq = mini(int(message.from), _start_seq)
 			_events.last = int(message.to)  # silently, because the events are for other members
 		"room.gap" when _events.last >= 0:
 			_events.skip(int(message.from), int(message.to), "gone")
@@ -244,13 +246,6 @@ func _received(message: Dictionary, history := 0) -> void:
 		"room.left":
 			return _end(message.reason)
 	_is_member = true
-
-
-## Moves the stream to just before an event. Skipped ones are a gap, unless they predate the join.
-func _advance_to(number: int) -> void:
-	_events.last = maxi(_events.last, mini(number - 1, _start_seq))
-	_start_seq = mini(number, _start_seq)
-	_events.skip(0, number - 1, "skipped")
 
 
 ## Applies changes to volatile values. With [param is_full], values that are not listed are
