@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from math import floor
 from typing import Final, TypeGuard
@@ -9,6 +10,8 @@ from typing import Final, TypeGuard
 from connserver.protocol.model import Message, Value
 
 COORDINATES: Final = frozenset("xyz")
+_REMEDY: Final = "share a flat map with shared(..., seen_by=...), or name them in `fields`"
+_log = logging.getLogger("connserver.client")
 
 
 class Mixer:
@@ -21,6 +24,7 @@ class Mixer:
         self._angles: dict[str, float] = {}
         self._continuous = set(COORDINATES)
         """Coordinates, and the properties that have contained a fraction or an angle."""
+        self._has_warned = False
 
     def configure(self, angles: Mapping[str, float] | None, fields: Iterable[str] | None) -> None:
         if isinstance(fields, str):
@@ -52,6 +56,15 @@ class Mixer:
         if isinstance(start, dict):
             start = {name: value for name, value in start.items() if name in COORDINATES} or start
         return self.distance(start, end)
+
+    def warn_if_nested(self, start: Value, end: Value, snap: float) -> None:
+        """Warn once if an entry is a map of maps that would move as entries, but does not move as a whole."""
+        if self._has_warned or not isinstance(start, dict) or set(map(type, start.values())) != {dict}:
+            return
+        lengths = (self.travel(start[key], _items(end).get(key)) for key in start if key not in self._angles)
+        if 0 < max(lengths, default=0) <= snap and not 0 < self.travel(start, end) <= snap:
+            self._has_warned = True
+            _log.warning("smooth cannot move the maps nested in the entries of %s; %s", self._field, _REMEDY)
 
     def _is_continuous(self, value: Value, name: str) -> bool:
         if name in self._angles:

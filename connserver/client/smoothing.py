@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from connserver.client.mixer import Mixer
@@ -141,6 +142,7 @@ class Track:
             self._usual = self._far_distance = 0.0
             self._points.append(Point(time if timing.is_exact else last.time, value, is_first=True))
             return
+        self._mixer.warn_if_nested(last.value, value, inf if pace.snap is None else pace.snap)
         distance = self._mixer.travel(last.value, value)
         usual = self._usual or pace.usual
         is_jump = False

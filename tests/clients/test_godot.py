@@ -30,7 +30,7 @@ from tests.integration.client_story import SCENARIOS, GatewayProxy, Story
 from tests.support.browser import Browser
 from tests.support.certificates import REQUEST_CERTIFICATE
 from tests.support.cluster import Cluster
-from tests.support.input_scenarios import REJECTED, STATE, STORIES, Script, scripted
+from tests.support.input_scenarios import NESTED, REJECTED, STATE, STORIES, Script, nested_fields, scripted
 from tests.support.room_scenarios import come_back, playing
 
 pytestmark = pytest.mark.integration
@@ -112,6 +112,7 @@ async def check_inputs(driver: InJavaScript, printed: list[str]) -> None:
         while not all(any(warning in line for line in printed) for warning in REJECTED):
             await asyncio.sleep(0.05)
     assert sum("was rejected" in line for line in printed) == len(REJECTED)
+    assert nested_fields(printed) == NESTED
 
 
 async def check_vectors(driver: InJavaScript) -> None:

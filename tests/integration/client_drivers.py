@@ -145,8 +145,10 @@ class InPython:
         return changes
 
     async def _smooth(self, step: Step) -> Any:
-        self._clock.monotonic.return_value = step["at"]
-        return self._place(step).smooth(step["field"], angles=step.get("angles"))
+        if self._clock is not None:
+            self._clock.monotonic.return_value = step["at"]
+        options = {"angles": step.get("angles"), "fields": step.get("properties"), "snap": step.get("snap")}
+        return self._place(step).smooth(step["field"], **options)
 
     async def _rest(self, step: Step) -> Any:
         room = self._place(step)

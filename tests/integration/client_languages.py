@@ -17,7 +17,7 @@ from tests.integration.client_gate import check_gate
 from tests.integration.client_sign_in import check_sign_in
 from tests.integration.client_story import SCENARIOS, Story
 from tests.support.cluster import Cluster
-from tests.support.input_scenarios import REJECTED, STORIES
+from tests.support.input_scenarios import NESTED, REJECTED, STORIES, nested_fields
 from tests.support.room_scenarios import RENEWAL, all_scenarios
 
 START_S = 120.0
@@ -54,7 +54,9 @@ def check_inputs(command: Sequence[str]) -> None:
                     process.kill()
                 return process.communicate()[1]
 
-    warnings = [line for line in asyncio.run(story()).splitlines() if "was rejected" in line]
+    printed = asyncio.run(story()).splitlines()
+    assert nested_fields(printed) == NESTED
+    warnings = [line for line in printed if "was rejected" in line]
     assert [warning.split(": ", 2)[2] for warning in warnings] == REJECTED
 
 

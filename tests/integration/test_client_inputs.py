@@ -16,6 +16,7 @@ from connserver.client import Client, ClientError
 from connserver.client_constants import MAX_INPUT_BYTES
 from tests.integration.client_drivers import InPython
 from tests.support.input_scenarios import (
+    NESTED,
     PADDING,
     REJECTED,
     ROOM,
@@ -23,7 +24,9 @@ from tests.support.input_scenarios import (
     STORIES,
     TIMEOUT_S,
     answer_to,
+    nested_fields,
     rejections_are_warnings,
+    smooth_explains_nested_entries,
 )
 
 pytestmark = pytest.mark.integration
@@ -33,6 +36,9 @@ pytestmark = pytest.mark.integration
 def test_python_client(story: Any, caplog: pytest.LogCaptureFixture) -> None:
     asyncio.run(story(InPython("ws://")))
     warnings = [record.message for record in caplog.records if record.name == "connserver.client"]
+    if story is smooth_explains_nested_entries:
+        assert nested_fields(warnings) == NESTED
+        return
     assert warnings == [f"room {ROOM}: {text}" for text in REJECTED if story is rejections_are_warnings]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -247,6 +248,44 @@ async def rejections_are_warnings(driver: Driver) -> None:
         assert (await script.get("netcode"))["ack"] == 1
 
 
+NESTED = ["seen", "summed"]
+"""The fields about which `smooth_explains_nested_entries` causes a warning."""
+
+
+def nested_fields(warnings: list[str]) -> list[str]:
+    """The fields that these lines warn about."""
+    return sorted(re.findall(r"nested in the entries of (\w+); .*seen_by", "\n".join(warnings)))
+
+
+async def smooth_explains_nested_entries(driver: Driver) -> None:
+    def fields_at(x: int) -> Step:
+        units = {name: {"x": 2 * x, "y": 0} for name in ("u1", "u2")}
+        entries = {
+            "seen": units,
+            "summed": units,
+            "teleporting": {"position": {"x": 50 * x}, "velocity": {"x": x}},
+            "turning": {"position": {"x": 0}, "rotation": {"x": x}},
+            "aiming": {"x": 0, "target": {"x": x}},
+            "slow": {"position": {"x": x}, "velocity": {"x": x}},
+        }
+        return {field: {"ann": entry} for field, entry in entries.items()}
+
+    options: dict[str, Step] = {
+        "seen": {"properties": ["x", "y"]},
+        "summed": {"properties": ["u1", "u2", "x"]},
+        "teleporting": {"properties": ["position", "velocity", "x"]},
+        "turning": {"properties": ["position", "x"], "angles": {"rotation": 360}},
+        "aiming": {"properties": ["x"]},
+        "slow": {"properties": ["position", "velocity", "x"]},
+    }
+    async with joined(driver, {**STATE, "set": fields_at(0)}) as script:
+        for x in range(1, 5):
+            for field, chosen in options.items():
+                await script.do("smooth", room=ROOM, field=field, at=100.0, snap=3, **chosen)
+            await script.send({"msg": "room.shared", "room": ROOM, "t": WRAP_S + x / 20, "set": fields_at(x)})
+            await script.get("shared")
+
+
 STORIES = [
     inputs_are_numbered_and_acknowledged,
     inputs_are_dropped_until_the_whole_state_arrives,
@@ -255,5 +294,6 @@ STORIES = [
     compact_updates_equal_their_json,
     compact_updates_can_be_turned_off,
     the_clock_is_sampled_only_when_it_is_read,
+    smooth_explains_nested_entries,
     rejections_are_warnings,
 ]

@@ -11,7 +11,7 @@ const isContainer = value => !!value && typeof value === "object";
 const isCoordinate = name => name === "x" || name === "y" || name === "z";
 
 export class Mixer {
-  #field; #fields; #angles = empty(); #continuous = new Set(); #distance = 0;
+  #field; #fields; #angles = empty(); #continuous = new Set(); #distance = 0; #hasWarned;
 
   constructor(field) { this.#field = field; }
 
@@ -53,6 +53,16 @@ export class Mixer {
   travel(from, to) {
     const position = isMap(from) ? Object.entries(from).filter(([name]) => isCoordinate(name)) : [];
     return this.distance(position.length ? Object.fromEntries(position) : from, to);
+  }
+
+  /** Warns once if an entry is a map of maps that would move as entries, but does not move as a whole. */
+  warnIfNested(from, to, snap) {
+    if (this.#hasWarned || !isMap(from) || !Object.values(from).every(isMap)) return;
+    const moves = distance => distance > 0 && distance <= (snap ?? Infinity);
+    const inner = Object.keys(from).map(key => key in this.#angles ? 0 : this.travel(from[key], to?.[key]));
+    this.#hasWarned = moves(inner.reduce((a, b) => max(a, b), 0)) && !moves(this.travel(from, to));
+    if (this.#hasWarned) console.warn(`smooth cannot move the maps nested in the entries of ${this.#field}; `
+      + "share a flat map with shared(..., seen_by=...), or name them in `fields`");
   }
 
   #shift(value, from, to, weight, name, turn, isEntry) {

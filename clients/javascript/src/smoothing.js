@@ -54,6 +54,7 @@ class Track {
       points.push({ time: isExact ? time : last.time, value, isFirst: true });
       return;
     }
+    this.#mixer.warnIfNested(last.value, value, pace.snap);
     const distance = this.#mixer.travel(last.value, value), usual = this.#usual || pace.usual, late = renderTime - start;
     let jumps = false;
     if (pace.snap != null) jumps = distance > pace.snap;

@@ -16,6 +16,7 @@ namespace ConnServer
         readonly HashSet<string> continuous = new HashSet<string>();
         /// <summary>The properties to interpolate; null if they are detected.</summary>
         string[] properties;
+        bool hasWarned;
 
         public Mixer(string field)
         {
@@ -68,6 +69,26 @@ namespace ConnServer
                     sum += Distance(item, to.Find(item.Key, index), item.Key, TurnOf(field, 0), false);
             }
             return sum;
+        }
+
+        /// <summary>Warns once if an entry is a map of maps that would move as entries, but not as a whole.</summary>
+        public void WarnIfNested(NetValue from, NetValue to, double snap)
+        {
+            double inner = 0;
+            for (int index = 0; index < from.Count; index++)
+            {
+                var item = from.At(index);
+                if (hasWarned || !from.IsMap || !item.IsMap)
+                    return;
+                if (!angles.ContainsKey(item.Key))
+                    inner = Math.Max(inner, Travel(item, to.Find(item.Key, index) ?? item));
+            }
+            double whole = Travel(from, to);
+            if (inner == 0 || inner > snap || (whole > 0 && whole <= snap))
+                return;
+            hasWarned = true;
+            Log.Warn($"smooth cannot move the maps nested in the entries of {field}; "
+                + "share a flat map with shared(..., seen_by=...), or name them in `fields`");
         }
 
         void Shift(NetValue value, NetValue from, NetValue to, double weight, string name, double turn, bool isEntry)

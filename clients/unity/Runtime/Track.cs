@@ -86,6 +86,7 @@ namespace ConnServer
                 Push(timing.IsExact ? time : last.Time, value).IsFirst = true;
                 return;
             }
+            mixer.WarnIfNested(last.Value, value, pace.Snap ?? double.PositiveInfinity);
             double distance = mixer.Travel(last.Value, value), expected = usual > 0 ? usual : pace.Usual;
             bool jumps = false;
             if (pace.Snap.HasValue)

@@ -223,7 +223,10 @@ void carry_out(const Value& step, const Answer& answer) {
     connserver::Shared::clock = [] { return time_to_draw; };
     std::map<std::string, double, std::less<>> angles;
     for (const auto& [name, turn] : step["angles"].map()) angles[name] = turn.number();
-    answer(ok(room->smooth(field, angles)));
+    if (step["snap"].is_null()) return answer(ok(room->smooth(field, angles)));
+    connserver::detail::Properties fields;
+    for (const Value& name : step["properties"].list()) fields.insert(name.text());
+    answer(ok(room->smooth(field, angles, fields, step["snap"].number())));
   } else if (what == "send" && !step["count"].is_null()) {
     many(static_cast<int>(step["count"].integer()), "seq", answer, [&](int number, connserver::OnReply done) {
       room->send({{"text", text + std::to_string(number)}}, std::move(done));

@@ -299,7 +299,8 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 			return {ok = changes}
 		"smooth":
 			ConnServerShared.clock = func() -> float: return step.at
-			return {ok = room.smooth(step.field, step.get("angles", {}))}
+			var angles: Dictionary = step.get("angles", {})
+			return {ok = room.smooth(step.field, angles, step.get("properties"), step.get("snap"))}
 		"send":
 			if "count" in step:
 				return await _many(

@@ -177,6 +177,26 @@ test("32-bit floats, knock-backs, damage and respawns do not warn", async contex
   assert.deepEqual(await driftWarnings(context, { onTick }), []);
 });
 
+const units = x => ({ u1: { x: 2 * x, y: 0 }, u2: { x: 2 * x, y: 0 } });
+for (const [name, entryAt, options, count] of [
+  ["a map of units with fields", units, { fields: ["x", "y"] }, 1],
+  ["a map of units with snap", units, { snap: 3 }, 1],
+  ["a map of units without options", units, {}, 0],
+  ["a teleport", x => ({ position: { x: 50 * x }, velocity: { x } }), { snap: 3 }, 0],
+  ["a turn", x => ({ position: { x: 0 }, rotation: { x } }), { angles: { rotation: 360 } }, 0],
+  ["a new target", x => ({ x: 0, target: { x } }), { fields: ["x"] }, 0],
+]) {
+  test(`smooth ${count ? "warns once" : "does not warn"} about ${name}`, async context => {
+    const peer = await connect();
+    context.after(peer.close);
+    for (let x = 0; x < 4; x++) {
+      peer.shared({ all: !x, t: EPOCH + x / HZ, set: { seen: { ann: entryAt(x) } } });
+      peer.room.smooth("seen", options);
+    }
+    assert.equal(warnings.filter(text => /entries of seen; .*seen_by/.test(text)).length, count);
+  });
+}
+
 test("predict names the option that is missing", async context => {
   const { peer: { room } } = await simulate(context);
   assert.throws(() => room.predict("ships", { step }), /needs the options method/);

@@ -190,6 +190,11 @@ static class Driver
     static object Smooth(Shares place, Map step)
     {
         Shares.Clock = () => step.GetNumber("at");
+        if (step.ContainsKey("snap"))
+        {
+            var fields = step.GetList("properties").Cast<string>().ToArray();
+            place.Interpolate(step.GetText("field"), fields).Snap = step.GetNumber("snap");
+        }
         return place.Smooth(step.GetText("field"), step.Get("angles") as Map);
     }
 

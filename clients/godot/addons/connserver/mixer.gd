@@ -2,11 +2,14 @@ extends RefCounted
 ## Arithmetic on the entries of a field; see docs/reference/netcode.md, "Mixing values".
 
 const Constants := preload("constants.gd")
+const NESTED := "smooth cannot move the maps nested in the entries of %s; %s"
+const REMEDY := "share a flat map with shared(..., seen_by=...), or name them in `fields`"
 
 var _field: String
 var _fields: Variant  # the properties to interpolate; null to infer them
 var _angles := {}  # name → the size of a full turn
 var _continuous := {"x": true, "y": true, "z": true}  # and the properties that had a fraction
+var _has_warned := false
 
 
 func _init(field: String) -> void:
@@ -59,6 +62,21 @@ func travel(from: Variant, to: Variant) -> float:
 			if name in from:
 				position[name] = from[name]
 	return distance(from, to) if position.is_empty() else distance(position, to)
+
+
+## Warns once if an entry is a map of maps that would move as entries, but does not as a whole.
+func warn_if_nested(from: Variant, to: Variant, snap: float) -> void:
+	if _has_warned or not (from is Dictionary and to is Dictionary):
+		return
+	var inner := 0.0
+	for key: String in from:
+		if not from[key] is Dictionary:
+			return
+		inner = maxf(inner, 0.0 if key in _angles else travel(from[key], to.get(key)))
+	var whole := travel(from, to)
+	_has_warned = inner > 0 and inner <= snap and (whole == 0 or whole > snap)
+	if _has_warned:
+		push_warning(NESTED % [_field, REMEDY])
 
 
 func _is_continuous(value: Variant, name: String) -> bool:

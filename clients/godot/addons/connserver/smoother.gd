@@ -139,6 +139,7 @@ class Track:
 			_far_distance = 0
 			_points.append(Point.new(time if timing.is_exact else last.time, value, Point.Kind.FIRST))
 			return
+		_mixer.warn_if_nested(last.value, value, INF if pace.snap == null else pace.snap)
 		var distance := _mixer.travel(last.value, value)
 		var usual := _usual if _usual > 0 else pace.usual
 		var jumps := false
