@@ -1,7 +1,5 @@
 """docs/teams.md: its Python code does what the page says."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from partition.testing import TestWorld
@@ -42,9 +40,9 @@ def test_an_enemy_appears_when_it_comes_near() -> None:
     world, battle, (red, blue) = page("battle", 2)
     world.advance(0.2)
     assert red.shared(battle)["units"] == {"p0": {"x": 0.0, "y": 0.0, "team": "#red"}}
-    units = next(iter(world.all("battle").values()))["units"]
-    units["p1"]["x"] = 5.0
-    world.put(next(iter(world.all("battle"))), units=units)
+    units = world.fields(battle)["units"]
+    units["p1"].x = 5.0
+    world.put(battle, units=units)
     world.advance(0.2)
     assert red.shared(battle)["units"].keys() == blue.shared(battle)["units"].keys() == {"p0", "p1"}
     world.check()

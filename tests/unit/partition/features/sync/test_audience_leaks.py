@@ -68,6 +68,7 @@ def edit(entry, verb, secret, names):
     if isinstance(entry, dict):
         if verb == "show":
             entry.setdefault("audience", [])[:] = names
+            entry["secret"] = secret
         elif verb == "log":
             entry["log"].append(secret)
         else:

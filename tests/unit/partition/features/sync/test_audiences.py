@@ -12,6 +12,7 @@ from connserver import Context, Member, Object, Plugin, RoomObject, method, shar
 from connserver.cluster.feature_levels import OLDEST, FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
+from partition.features.sync import outdated_states
 from partition.loading.assembly import assemble
 from partition.versions.dry_load import needed_features
 
@@ -20,6 +21,11 @@ from partition.versions.dry_load import needed_features
 class Card:
     rank: int
     audience: str = ""
+
+
+@dataclass
+class Mark:
+    audience: str
 
 
 class Side(StrEnum):
@@ -48,6 +54,8 @@ def table(*names: str, **options: Any):
         sides: dict[str, str] = shared({}, teams=True)
         cards: dict[str, Card] = shared({}, seen_by="audience")
         units: dict[str, Card] = shared({}, fast=True, seen_by="audience")
+        roles: dict[str, Card] = shared({}, owner=True, seen_by="audience")
+        marks: dict[str, Mark] = shared({}, seen_by="audience")
         hands: dict[str, int] = shared({}, owner=True)
 
         def on_watch(self, ctx: Context, member: Member) -> None:
@@ -106,6 +114,60 @@ def test_a_new_teammate_does_not_learn_what_the_team_saw_before():
     run(lambda room, ctx: (room.sides.update(ann="#red"), room.units.update(spy=Card(1, "#red"))))
     run(lambda room, ctx: (room.units.clear(), room.sides.update(bob="#red")))
     assert "spy" not in str(bob.events())
+
+
+def test_owners_do_not_get_each_others_changes_although_their_entries_name_the_same_audience():
+    _, run, ann, bob = table("ann", "bob")
+    run(lambda room, ctx: room.roles.update(ann=Card(1), bob=Card(2)))
+    run(lambda room, ctx: room.roles.update(ann=Card(3), bob=Card(4)))
+    assert [each.shared("table")["roles"] for each in (ann, bob)] == [
+        {"ann": {"rank": 3}},
+        {"bob": {"rank": 4}},
+    ]
+
+
+def test_an_entry_that_has_only_its_audience_can_move():
+    _, run, ann = table("ann")
+    run(lambda room, ctx: room.marks.update(a=Mark("ann"), b=Mark("ann")))
+    run(lambda room, ctx: room.marks.update(a=room.marks.pop("a")))
+    assert list(ann.shared("table")["marks"].items()) == [("b", {}), ("a", {})]
+
+
+def test_teams_can_change_while_nobody_is_connected():
+    world, run, ann = table("ann")
+    run(lambda room, ctx: (room.sides.update(ann="#red"), room.cards.update(c=Card(1, "#red"))))
+    world.drop(ann)
+    world.put("table", sides={})
+    world.resume(ann)
+    run(lambda room, ctx: room.cards.update(c=Card(2, "#red")))
+    assert ann.shared("table")["cards"] == {}
+
+
+@pytest.mark.filterwarnings("ignore:room table. an entry")
+def test_teams_are_current_while_a_room_waits_for_its_full_state_after_an_update(monkeypatch):
+    def version(has_teams):
+        plugin = Plugin("game", str(has_teams))
+
+        @plugin.room("table")
+        class Table(RoomObject):
+            sides: dict[str, str] = shared({"ann": "#red"}, teams=has_teams)
+            plans: dict[str, int] = shared({}, fast=True, owner=True)
+
+        return plugin
+
+    world = TestWorld([version(False)])
+    ann = world.login("ann")
+    ann.join("table")
+    world.put("table", plans={"#red": 1})
+    world.advance(0.11)
+    monkeypatch.setattr(outdated_states, "REFRESHED_PER_TICK", 0)
+    world.use([version(True)])
+    world.advance(0.11)
+    assert ann.shared("table")["plans"] == {"#red": 1}
+    world.put("table", sides={})
+    world.put("table", plans={"#red": 2})
+    world.advance(0.11)
+    assert ann.shared("table")["plans"] == {}
 
 
 def test_a_former_member_watches_like_any_spectator():
