@@ -23,6 +23,7 @@ from connserver.parts.passwords import (
     hash_password,
     raise_if_wrong,
 )
+from connserver.plugin.room_declarations import is_barred
 from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
 from connserver.protocol.private_rooms import LOCKED_PREFIX, PRIVATE_PREFIX, Privacy, initial_privacy
@@ -215,6 +216,8 @@ class Invitations(Part):
 
     @part.internal("invite")
     def _invite(self, ctx: Context, me: Object, user: Ref[Object], has_password: bool = False) -> None:
+        if is_barred(me, user, ctx.now):
+            raise Refused("removed", "the host has removed you from this room")
         self._protect(ctx, me, has_password)  # first, because a public room records no guests
         ctx.room().invite(user)
 

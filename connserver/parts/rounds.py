@@ -5,14 +5,11 @@ whether everyone is ready. A disconnected member stays on it for a while, so tha
 neither.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
-from functools import wraps
-from typing import Annotated, Any, Final
+from typing import Annotated, ClassVar, Final
 
 from connserver import Bounds, Context, Member, Refused, RoomObject, method, shared
 from connserver.limits import KEY_CHARS
-from connserver.plugin.room_declarations import has_hook
 
 AWAY_TIMEOUT_S: Final = 15.0
 """A member who is disconnected for this long is no longer waited for, and cannot stay the host."""
@@ -57,13 +54,7 @@ class Rounds(RoomObject):
     ready: dict[str, bool] = shared({})
     """The ready flag of each member who is present, by member key. Shared with all members."""
     removed: list[str] = []  # copied for each object
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        if has_hook(cls, "on_watch"):
-            # Defining `on_watch` in this class instead would open every subclass to spectators.
-            on_watch = cls.on_watch if "on_watch" in vars(cls) else _inherited_on_watch(cls)
-            setattr(cls, "on_watch", _refusing_removed(on_watch))  # noqa: B010
+    _BARRED_FIELD: ClassVar[str] = "removed"
 
     # --- for the game ---
 
@@ -112,10 +103,6 @@ class Rounds(RoomObject):
         if self.playing:
             raise Refused("playing", "this is not possible during a round")
 
-    def _refuse_removed(self, member: Member) -> None:
-        if member.user in self.removed:
-            raise Refused("removed", "the host has removed you from this room")
-
     def _require_host(self, ctx: Context, member: Member) -> None:
         self._refuse_while_playing()
         self._drop_former_members(ctx)
@@ -126,7 +113,6 @@ class Rounds(RoomObject):
 
     def on_join(self, ctx: Context, member: Member) -> None:
         """Add the member to the ready check. The first member to join becomes the host."""
-        self._refuse_removed(member)
         self.ready.setdefault(member.key, False)
         self.host = self.host or member.key
 
@@ -180,25 +166,6 @@ def _begin_or_refuse(room: Rounds, ctx: Context) -> None:
         ctx.room().start()
         # `on_start` is a separate transaction. If it fails, the members can get ready again.
         room.ready = dict.fromkeys(room.ready, False)
-
-
-def _inherited_on_watch(cls: type[Rounds]) -> Callable[..., None]:
-    """The hook is looked up at each call, because a subclass can put another base class before its owner."""
-
-    @wraps(cls.on_watch)
-    def inherited(room: Rounds, /, *arguments: Any, **fields: Any) -> None:
-        return super(cls, room).on_watch(*arguments, **fields)
-
-    return inherited
-
-
-def _refusing_removed(on_watch: Callable[..., None]) -> Callable[..., None]:
-    @wraps(on_watch)
-    def checked(room: Rounds, ctx: Context, member: Member, /, *arguments: Any, **fields: Any) -> None:
-        room._refuse_removed(member)
-        return on_watch(room, ctx, member, *arguments, **fields)
-
-    return checked
 
 
 def _away_timer(member: Member) -> str:

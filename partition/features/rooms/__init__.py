@@ -4,7 +4,7 @@ A *member* is a user, and each of its sessions in the room is a *viewer* (see `r
 the same way. A plain room is the built-in kind without an object (`PLAIN` in
 `partition.declared.plugin_table`).
 
-* `joins` admits users according to the room's rules and its `on_join`, and `guests` to private rooms.
+* `admission` decides who may enter, and `joins` asks the room's `on_join` and lets them in.
 * `search` does matchmaking, and `seats` tracks free and reserved seats.
 * `members` handles disconnects, leaves, and the start and end of a room. `attendance` lists members for
   plugins.

@@ -1,31 +1,119 @@
-"""Admits only guests to private rooms. A *guest* has entered the code, was invited, or has been inside."""
+"""Decides who may enter a room, before its `on_join` or `on_watch` is asked.
+
+Every join passes `Admission.refusal`, whether it comes from a client, matchmaking or a plugin, and whether it
+is for a seat or to watch. A *guest* of a private room has entered its code, was invited, or has been inside.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from contextlib import suppress
+from typing import Final, Literal
 
-from connserver.errors import ClientError
+from connserver.errors import ClientError, PluginLoadError, Refused
+from connserver.plugin.room_declarations import is_barred
 from connserver.protocol.private_rooms import Privacy
+from connserver.protocol.references import Ref
 from partition.declared.plugin_table import RoomKind
 from partition.features.dispatcher import GroupOutcomes
-from partition.features.rooms.members import CLOSED
+from partition.features.rooms.drains import Drains
+from partition.features.rooms.members import CLOSED, REMOVED, Members
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.handlers.effects import RoomInvite, RoomProtect
 from partition.messages.operations import Join
 
+type Standing = Literal["barred", "member", "reserved", "former", "invited", "stranger"]
+
+DIFFERENT: Final = "different"
+"""The error code for a join whose matchmaking criteria do not match the room."""
 MAX_GUESTS: Final = 1_000
 """A private room forgets earlier invitations, because its record is rewritten with each change."""
 
 
-class Guests:
-    """The guests of a group's private rooms."""
+class Admission:
+    """The rules on who may enter a group's rooms, and the guest lists."""
 
-    def __init__(self, rooms: RoomRegistry, outcomes: GroupOutcomes) -> None:
+    def __init__(
+        self, rooms: RoomRegistry, members: Members, outcomes: GroupOutcomes, drains: Drains
+    ) -> None:
         self._rooms = rooms
+        self._hooks = members.hooks
+        self._seats = members.seats
+        self._drains = drains
         self._outcomes = outcomes
         outcomes.handle(RoomInvite, lambda effect, caller, request: self.invite(effect.room, effect.user))
         outcomes.handle(RoomProtect, lambda effect, caller, request: self._protect(effect))
+
+    def standing(self, room: Room, join: Join) -> Standing:
+        """Return what a joining user is to a room."""
+        user = join.user
+        with suppress(PluginLoadError):  # the hook of a newcomer fails too if the object cannot be read
+            live = self._outcomes.dispatcher.store.live(room.object)
+            if live is not None and is_barred(live, Ref(user), self._outcomes.now):
+                return "barred"
+        # A player who merely has the name of a bot has not been admitted.
+        if user in room.users and (join.is_bot or room.has_player(user) or user in room.guests):
+            return "member"
+        if user in self._seats.expected(room):
+            return "reserved"
+        if user in room.former:
+            return "former"
+        return "invited" if user in room.guests else "stranger"
+
+    def refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
+        """Return why a user cannot join or watch a room, or None if the game decides."""
+        watches = kind.is_spectator_join(join.fields)
+        needs_invitation = self._needs_invitation(kind, join)
+        if room is None:
+            if not join.create or watches or needs_invitation:
+                return Refused(CLOSED, f"there is no room {join.room}")
+            return self._drains.refusal(kind.name)
+        if join.search not in (0, room.search):
+            return Refused("other", f"{room.name} does not match the user's matchmaking criteria")
+        standing = self.standing(room, join)
+        if standing == "barred":
+            return Refused(REMOVED, f"the host has removed you from {room.name}")
+        if standing == "member":
+            return None if join.search else self._difference(room, join)
+        if standing == "stranger" and needs_invitation:
+            return Refused("private", f"{room.name} is private: enter its code first")
+        if watches:
+            return Refused(CLOSED, f"there is no room {room.name}") if room.closing else None
+        return self._seat_refusal(room, kind, join, standing) or self._difference(room, join)
+
+    def _needs_invitation(self, kind: RoomKind, join: Join) -> bool:
+        if join.question is None or join.search:
+            return False  # a plugin can add any user, and no search lists a private room
+        privacy = self._rooms.privacy(join.room)
+        return privacy == Privacy.PASSWORD or (privacy == Privacy.CODE and kind.kind is not None)
+
+    def _seat_refusal(self, room: Room, kind: RoomKind, join: Join, standing: Standing) -> ClientError | None:
+        if join.search and (draining := self._drains.refusal(kind.name)):
+            return draining
+        if room.kind != kind.name:
+            return ClientError("unavailable", f"{room.name}: the plugin of this room is not attached")
+        if room.transactions and (unfinished := self._hooks.refusal(room, join.user)):
+            return unfinished
+        if room.closing:
+            return Refused(CLOSED, f"{room.name} is being closed")
+        if room.started and not kind.declared.late and standing not in ("reserved", "former"):
+            return Refused("started", f"{room.name} has started")
+        max_members = kind.declared.max_members
+        if max_members is not None and self._seats.needed(room, join) > max_members - self._seats.taken(room):
+            return Refused("full", f"{room.name} is full")
+        return None
+
+    def _difference(self, room: Room, join: Join) -> ClientError | None:
+        """Return an error if the join's matchmaking criteria (`by`) do not match the room."""
+        live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
+        if live is None:
+            return None
+        for name, value in join.by.items():
+            if name in join.fields and live.__dict__.get(name, value) != value:
+                return Refused(DIFFERENT, f"{room.name} has a different {name}")
+        return None
+
+    # --- guests ---
 
     def invite(self, name: str, user: int) -> None:
         """Let a user's clients join and watch a room, if it is private."""
@@ -54,21 +142,3 @@ class Guests:
         present = [viewer.user for viewer in room.viewers.values() if not viewer.is_bot]
         room.guests = list(dict.fromkeys([*room.guests, *room.former, *present]))[-MAX_GUESTS:]
         self._rooms.write(room)
-
-    def refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
-        """Return why a client cannot join or watch a room. A plugin can add any user."""
-        if join.question is None or not self._needs_invitation(join.room, kind):
-            return None
-        if join.search:
-            return None  # the room's rules send matchmaking on to the next room
-        if room is None:
-            return ClientError("refused", f"there is no room {join.room}", code=CLOSED)
-        if room.has_player(join.user) or join.user in room.guests:
-            return None
-        return ClientError("refused", f"{room.name} is private: enter its code first", code="private")
-
-    def _needs_invitation(self, name: str, kind: RoomKind) -> bool:
-        privacy = self._rooms.privacy(name)
-        if privacy == Privacy.CODE and kind.kind is not None:
-            return True
-        return privacy == Privacy.PASSWORD
