@@ -8,7 +8,8 @@ neither.
 from contextlib import suppress
 from typing import Annotated, ClassVar, Final
 
-from connserver import Bounds, Context, Member, Refused, RoomObject, method, shared
+from connserver import Bounds, Context, Member, Refused, Reply, RoomObject, method, shared
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import KEY_CHARS
 
 AWAY_TIMEOUT_S: Final = 15.0
@@ -41,7 +42,8 @@ class Rounds(RoomObject):
     * `round.remove` (`player`, a member key): lets the host kick a member, who cannot rejoin or watch.
 
     During a round, all three are refused with `playing`. The host is the earliest member who is still
-    present. If `wait_s` is a number, the first round can also start automatically.
+    present. If `wait_s` is a number, the first round can also start automatically. If `begin_round` refuses,
+    the host gets the event `round.refused` (`room`, `code`, `reason`), and `round.start` fails with that code.
 
     A subclass that overrides `on_join`, `on_start`, `on_lost`, `on_back` or `on_leave` must call the base
     implementation, as in `super().on_join(ctx, member)`.
@@ -59,12 +61,14 @@ class Rounds(RoomObject):
     # --- for the game ---
 
     def begin_round(self, ctx: Context) -> None:
-        """Called when a round starts. Override it to set up the round."""
+        """Called when a round starts. Override it to set up the round, or raise `Refused` to prevent it."""
 
     def end_round(self, ctx: Context) -> None:
-        """End the round and clear the ready flags. Call it to let the members start a rematch."""
+        """End the round and clear the ready flags. Call it to allow a rematch, which newcomers can join."""
         self.playing = False
         self.ready = dict.fromkeys(self.ready, False)
+        if ctx.level >= FeatureLevel.SAFE_RULES:
+            ctx.room(self.named)._change_access("reopen")
 
     # --- for clients ---
 
@@ -82,10 +86,11 @@ class Rounds(RoomObject):
                 raise
 
     @method("round.start")
-    def start(self, ctx: Context, member: Member) -> None:
+    def start(self, ctx: Context, member: Member) -> Reply[None] | None:
         """Handle `round.start`: let the host start without waiting for the ready check."""
         self._require_host(ctx, member)
-        ctx.room().start()
+        reply = ctx.room()._start()
+        return reply if ctx.level >= FeatureLevel.SAFE_RULES else None  # an older primary would not answer
 
     @method("round.remove")
     def remove(
@@ -121,6 +126,11 @@ class Rounds(RoomObject):
         self.playing = True
         self.ready = dict.fromkeys(self.ready, False)
         self.begin_round(ctx)
+
+    def _on_start_refused(self, ctx: Context, refusal: dict[str, str]) -> None:
+        for member in ctx.room().members():
+            if member.key == self.host:
+                ctx.tell(member.user, "round.refused", room=self.named, refusal=refusal)
 
     def on_lost(self, ctx: Context, member: Member) -> None:
         """Give the member 15 seconds to reconnect before dropping them from the ready check and as host."""

@@ -612,6 +612,10 @@ class Objects(ABC):
         """Return a reference to a user object by login name. It can be in any partition, or not exist."""
 
 
+type AccessChange = Literal["lock", "unlock", "reopen", "list", "unlist"]
+"""`reopen` lifts only the lock of `late=False`. An unlisted room is hidden from matchmaking, but not locked."""
+
+
 class Room(ABC):
     """A handle for sending to a room and managing its members, returned by `ctx.room()`.
 
@@ -678,8 +682,16 @@ class Room(ABC):
         Only the room's own methods can call it. It has no effect on other rooms.
         """
 
-    def _set_listed(self, is_listed: bool) -> None:
-        """For built-in parts: say whether matchmaking may find the handler's own room."""
+    @abstractmethod
+    def lock(self) -> None:
+        """Keep [newcomers](rooms.md#who-may-enter) out of the current room, and hide it from matchmaking."""
+
+    @abstractmethod
+    def unlock(self) -> None:
+        """Admit newcomers to the current room again. With `late=False`, this lasts until its next start."""
+
+    def _change_access(self, change: AccessChange) -> None:
+        """For built-in parts: change who finds or enters the handler's own room."""
         raise NotImplementedError
 
     def _send_datagram(self, session: int, peer: int, data: bytes) -> None:
@@ -711,8 +723,12 @@ class Room(ABC):
         """Start the current room. `on_start` runs on every call, so a room can be started repeatedly.
 
         Raises `Refused` with the code `too_few` if fewer members are connected than the minimum set in
-        `@plugin.room`. Disconnected members stay in the room.
+        `@plugin.room`. Disconnected members stay in the room. It has started only once `on_start` succeeds.
         """
+
+    def _start(self) -> Reply:
+        """For built-in parts: `start`, whose `Reply` has the refusal of `on_start`."""
+        raise NotImplementedError
 
     @abstractmethod
     def close(self) -> None:

@@ -9,9 +9,10 @@ from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import TYPE_CHECKING, Any
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import InvalidName
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, ROOM_NAME_CHARS, ROOM_VALUE_BYTES
-from connserver.plugin.context import Bot, Callback, Room, Target
+from connserver.plugin.context import AccessChange, Bot, Callback, Room, Target
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
@@ -22,13 +23,13 @@ from partition.context.recipients import recipients_of
 from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
+    RoomAccess,
     RoomClose,
     RoomDatagram,
     RoomInvite,
     RoomJoin,
     RoomProtect,
     RoomSend,
-    RoomSetListed,
     RoomStart,
     RoomUpdate,
 )
@@ -132,8 +133,18 @@ class RunRoom(Room):
         self._context.require_own(self._name, "invite")
         self._context.add(RoomInvite(room=self._name, user=oid_of(user)))
 
-    def _set_listed(self, is_listed: bool) -> None:
-        self._context.add(RoomSetListed(room=self._name, is_listed=is_listed))
+    def lock(self) -> None:
+        self._context.require_own(self._name, "lock")
+        if self._context.level < FeatureLevel.SAFE_RULES:  # an older primary would ignore the lock
+            raise ValueError("ctx.room().lock() needs a finished upgrade; run `cs-cluster upgrade --finish`")
+        self._change_access("lock")
+
+    def unlock(self) -> None:
+        self._context.require_own(self._name, "unlock")
+        self._change_access("unlock")
+
+    def _change_access(self, change: AccessChange) -> None:
+        self._context.add(RoomAccess(self._name, change))
 
     def _send_datagram(self, session: int, peer: int, data: bytes) -> None:
         self._context.add(RoomDatagram(self._name, session, peer, data))
@@ -154,12 +165,17 @@ class RunRoom(Room):
         return self._context.people_in(self._name).member(self._name, oid_of(user))
 
     def start(self) -> None:
+        self._start()
+
+    def _start(self) -> Reply:
         self._context.require_members(self._name)
         if self._context.method.name.endswith(".on_start"):
             raise ValueError("ctx.room().start() in on_start: the room has just started")
         if refusal := self._context._drain_refusal(self._name.partition(":")[0]):
             raise refusal
+        reply = self._context.next_reply()
         self._context.add(RoomStart(room=self._name))
+        return reply
 
     def close(self) -> None:
         self._context.add(RoomClose(room=self._name))

@@ -96,7 +96,10 @@ class Admission:
             return unfinished
         if room.closing:
             return Refused(CLOSED, f"{room.name} is being closed")
-        if room.started and not kind.declared.late and standing not in ("reserved", "former"):
+        passes_lock = standing in ("reserved", "former") or join.is_bot
+        if room.is_locked(kind.declared.late) and not passes_lock:
+            if room.lock:
+                return Refused("locked", f"{room.name} is locked")
             return Refused("started", f"{room.name} has started")
         max_members = kind.declared.max_members
         if max_members is not None and self._seats.needed(room, join) > max_members - self._seats.taken(room):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from connserver.errors import ClientError
 from connserver.plugin.rooms import Member
+from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from connserver.protocol.references import Ref
 from partition.features.dispatcher import GroupOutcomes
@@ -19,11 +20,15 @@ from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import Seats
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import NoCrashGuard, quarantine_error
+from partition.kernel.handlers.arguments import REFUSAL_OK
 from partition.kernel.handlers.invocation import Invocation, missing_method
 from partition.kernel.handlers.policies import BEST_EFFORT, STORED
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, ReleaseRoom, RoomHook, StoredMember, hook_sender
 from partition.objects.transaction import Blocked
+
+START_REFUSED = "_on_start_refused"
+"""The method of a part, such as `Rounds`, that receives the refusal of `on_start`."""
 
 
 class RoomHooks:
@@ -39,19 +44,20 @@ class RoomHooks:
         self._router = router
         router.handle(RoomHook, self._resume)
 
-    def run(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
-        """Run a hook on the room's object, if its class defines one."""
+    def run(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> ClientError | None:
+        """Run a hook on the room's object, if its class defines one. Returns its refusal, if any."""
         kind = self._seats.kind_of(room)
         if kind is None or hook not in kind.hooks:
-            return
+            return None
         if user and member is None:
             member = room.member(user)
         if hook != "on_profile" and self._has_queue(room, user):
             self.retry_now(room, user)
             if hook == "on_start":
-                return  # the room has yet to start, and a fix must not start it twice
+                return None  # the room has yet to start, and a fix must not start it twice
         stored = None if member is None else _stored(member)
-        self._attempt(room, RoomHook(room.name, hook, user, stored), self._router.without_hooks)
+        call = RoomHook(room.name, hook, user, stored, is_first_start=hook == "on_start" and not room.started)
+        return self._attempt(room, call, self._router.without_hooks)
 
     def _resume(self, hook: RoomHook) -> None:
         if (room := self._rooms.get(hook.room)) is None:
@@ -70,14 +76,14 @@ class RoomHooks:
                 continuation=0,
             )
             self._executor.list_lost(lost, f"its member is back in {room.name}")
-        else:
+        elif not (hook.is_first_start and room.started):  # several can wait for the same loan
             self._attempt(room, hook, self._router.quarantined is not None)
         self._router.send(room.oid, ReleaseRoom(room.name))
 
-    def _attempt(self, room: Room, hook: RoomHook, is_quarantined: bool) -> None:
+    def _attempt(self, room: Room, hook: RoomHook, is_quarantined: bool) -> ClientError | None:
         kind = self._seats.kind_of(room)
         if kind is not None and hook.name not in kind.hooks:
-            return
+            return None
         method = missing_method(f"{room.kind}.{hook.name}") if kind is None else kind.hooks[hook.name]
         members = () if hook.member is None else (_member(hook.member, hook.user),)
         caller = _caller_of(hook)
@@ -86,25 +92,37 @@ class RoomHooks:
             invocation.error = ClientError("unknown_method", f"no attached plugin has the room {room.kind}")
         elif is_quarantined:
             invocation.error = quarantine_error(method.name)
+        on_refusal = None
+        if hook.name == "on_start":
+            on_refusal = self._outcomes.plugins.internals.get(f"{method.plugin}.{room.kind}.{START_REFUSED}")
+        if on_refusal is not None:
+            invocation.arguments = {REFUSAL_OK: True}
         outcome = self._executor.execute(invocation, hook)
         self._outcomes.save_transients(room.object)
         if outcome is None:  # the executor has stored the hook; `_resume` releases the room
             room.transactions += 1
             self._rooms.write(room)
         else:
+            if hook.name == "on_start" and kind is not None and outcome.error is None:
+                self._seats.mark_started(room, kind)  # before the hook's effects, which can unlock the room
             self._outcomes.apply(outcome, caller)
+        refusal = None if outcome is None else outcome.error
+        if refusal is not None and on_refusal is not None:
+            told: Message = {"code": refusal.code or refusal.error, "reason": refusal.reason}
+            self._run_once(Invocation(BEST_EFFORT, on_refusal, room.object, caller, {"refusal": told}))
         has_succeeded = outcome is not None and invocation.error is None
-        if kind is None or is_quarantined or has_succeeded:
-            return
         # A hook can declare a fallback, which `room_assembly` lists under this name.
-        fallback = kind.hooks.get(f"{hook.name} failed")
-        if fallback is None:
-            return
+        fallback = None if kind is None else kind.hooks.get(f"{hook.name} failed")
+        if fallback is None or is_quarantined or has_succeeded:
+            return refusal
         if outcome is not None:  # the hook gets no further attempt
             self._attempt(room, RoomHook(room.name, f"{hook.name} failed", hook.user, hook.member), False)
         elif not isinstance(invocation.error, Blocked):  # the hook's next attempt includes it
-            invocation = Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members)
-            self._outcomes.apply(self._executor.execute_now(invocation), caller)
+            self._run_once(Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members))
+        return refusal
+
+    def _run_once(self, invocation: Invocation) -> None:
+        self._outcomes.apply(self._executor.execute_now(invocation), invocation.caller)
 
     def retry_now(self, room: Room, user: int) -> bool:
         """Attempt the failed hook about a user that later work would wait for. Returns whether none is left.

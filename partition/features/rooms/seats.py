@@ -12,7 +12,7 @@ from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.handlers.effects import RoomSetListed
+from partition.kernel.handlers.effects import RoomAccess
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Join, Move, Report
 
@@ -35,13 +35,31 @@ class Seats:
         self._outcomes = outcomes
         self._router = router
         self._turn = turn
-        outcomes.handle(RoomSetListed, lambda effect, caller, request: self._set_listed(effect))
+        outcomes.handle(RoomAccess, lambda effect, caller, request: self._change_access(effect))
 
-    def _set_listed(self, effect: RoomSetListed) -> None:
+    def _change_access(self, effect: RoomAccess) -> None:
         room = self._rooms.get(effect.room)
-        if room is not None and room.is_listed != effect.is_listed:
-            room.is_listed = effect.is_listed
+        if room is None:
+            return
+        before = room.is_listed, room.lock
+        if effect.change in ("list", "unlist"):
+            room.is_listed = effect.change == "list"
+        elif effect.change == "lock":
+            room.lock = "locked"
+        elif effect.change == "unlock" or room.lock != "locked":
+            room.lock = "unlocked"
+            room.former = []
+        if (room.is_listed, room.lock) != before:
             self._rooms.write(room)
+            self.report(room.name, room.search)
+
+    def mark_started(self, room: Room, kind: RoomKind) -> None:
+        """Record a start, which locks a room with `late=False`."""
+        room.started = True
+        if room.lock == "unlocked":
+            room.lock = ""
+        self._rooms.write(room)
+        if not kind.declared.late:
             self.report(room.name, room.search)
 
     def kind_of(self, room: Room) -> RoomKind | None:
@@ -51,9 +69,7 @@ class Seats:
     def free(self, room: Room, kind: RoomKind) -> int:
         """Return how many more users a room would admit, or 0 if its kind has no limit."""
         declared = kind.declared
-        if declared.max_members is None or room.closing:
-            return 0
-        if room.started and not declared.late:
+        if declared.max_members is None or room.closing or room.is_locked(declared.late):
             return 0
         return declared.max_members - self.taken(room)
 
@@ -106,7 +122,7 @@ class Seats:
     def reserve_for_party(self, room: Room, kind: RoomKind, join: Join) -> float:
         """Reserve seats for a new member's party, and make the party join.
 
-        Returns when the reservations expire, or 0 if none were made.
+        Returns when the reservations expire, or 0 if nobody is to follow.
         """
         self.forget(room, join.user)
         party = self._without_seat(room, join)
@@ -116,8 +132,9 @@ class Seats:
         if not party:
             return 0.0
         until = self._turn.now + SEAT_RESERVATION_S
-        room.expected += [(user, until) for user, _ in party]
-        self._rooms.write(room)
+        if not room.is_locked(kind.declared.late):  # or a member could lead newcomers past the lock
+            room.expected += [(user, until) for user, _ in party]
+            self._rooms.write(room)
         for user, session in party:
             self._router.send(user, Move(user, room.name, True, join.fields, session=session))
         return until

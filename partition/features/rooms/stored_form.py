@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from connserver.protocol.records import field
-from partition.features.rooms.room import Room, Viewer
+from partition.features.rooms.room import Lock, Room, Viewer
 from partition.features.sync.grid import View
 from partition.kernel.handlers.effects import Follow
 from partition.kernel.system_objects import Fields, StoredRecord
@@ -41,6 +41,7 @@ class StoredRoom(StoredRecord):
     rewound_at: float = 0.0
     rewound_seq: int = 0
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
+    lock: Lock = ""
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:
