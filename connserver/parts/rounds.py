@@ -39,11 +39,12 @@ class Rounds(RoomObject):
       is ready.
     * `round.start`: lets the host start the round. Refused with `not_host`, or with `too_few` if the room has
       fewer than the minimum number of `members`.
-    * `round.remove` (`player`, a member key): lets the host kick a member, who cannot rejoin or watch.
+    * `round.remove` (`player`, a key): lets the host kick a member or spectator, who cannot rejoin or watch.
+    * `round.spectators`: gives the host the keys of the spectators.
 
-    During a round, all three are refused with `playing`. The host is the earliest member who is still
-    present. If `wait_s` is a number, the first round can also start automatically. If `begin_round` refuses,
-    the host gets the event `round.refused` (`room`, `code`, `reason`), and `round.start` fails with that code.
+    During a round, calls that do not concern spectators are refused with `playing`. The host is the earliest
+    member who is still present. If `wait_s` is a number, the first round can also start automatically. If
+    `begin_round` [refuses](rooms.md#rounds), the host is told why.
 
     A subclass that overrides `on_join`, `on_start`, `on_lost`, `on_back` or `on_leave` must call the base
     implementation, as in `super().on_join(ctx, member)`.
@@ -96,20 +97,29 @@ class Rounds(RoomObject):
     def remove(
         self, ctx: Context, member: Member, player: Annotated[str, Bounds(max_length=KEY_CHARS)]
     ) -> None:
-        """Handle `round.remove`: let the host kick a member."""
-        self._require_host(ctx, member)
-        user = next((other.user for other in ctx.room().members() if other.key == player), None)
-        if user is None:
+        """Handle `round.remove`: let the host kick a member or a spectator."""
+        room = ctx.room()
+        users = {other.key: other.user for other in room.spectators() if not room.member(other.user)}
+        self._require_host(ctx, member, during_round=player in users)
+        users |= {other.key: other.user for other in room.members()}
+        if player not in users:
             raise Refused("no_player", f"{player} is not in this room")
-        self.removed = [*self.removed, user][-MAX_REMOVED:]
-        ctx.room().leave(user)
+        self.removed = [*self.removed, users[player]][-MAX_REMOVED:]
+        room.leave(users[player])
+
+    @method("round.spectators")
+    def list_spectators(self, ctx: Context, member: Member) -> list[str]:
+        """Handle `round.spectators`: give the host the keys of the spectators."""
+        self._require_host(ctx, member, during_round=True)
+        return [spectator.key for spectator in ctx.room().spectators()]
 
     def _refuse_while_playing(self) -> None:
         if self.playing:
             raise Refused("playing", "this is not possible during a round")
 
-    def _require_host(self, ctx: Context, member: Member) -> None:
-        self._refuse_while_playing()
+    def _require_host(self, ctx: Context, member: Member, *, during_round: bool = False) -> None:
+        if not during_round:
+            self._refuse_while_playing()
         self._drop_former_members(ctx)
         if member.key != self.host:
             raise Refused("not_host", "only the host can do that")
