@@ -7,6 +7,7 @@ leave. A room that refuses a user sends the join back, so the search's counts ne
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
 from random import Random
@@ -23,7 +24,7 @@ from partition.messages.operations import Find, Join, Report
 from partition.messages.room_operations import Detour
 
 MAX_REFUSALS = 8
-"""After this many consecutive refusals, the user gets a new room."""
+"""After this many consecutive refusals, the user gets a new room, which later users are offered first."""
 
 MAX_SCANNED_ROOMS = 256
 """The maximum number of rooms to examine for one with enough seats for a party."""
@@ -41,7 +42,7 @@ class _Search(Struct):
 
     openings: dict[str, tuple[int, StoredOpening]] = field(default_factory=dict)
     """Room name → (id, stored opening). The id is 0 until a legacy search is converted."""
-    free: dict[str, None] = field(default_factory=dict)
+    free: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
 
 class RoomSearch:
@@ -79,15 +80,21 @@ class RoomSearch:
         search = self._modify(find.search)
         refused = find.join.refused
         open_rooms = self._with_seats(search, 1 + len(find.join.party))
-        # Look far enough to get past the rooms that have refused. Without a candidate, a new room opens.
-        max_candidates = len(refused) + 1 if len(refused) < MAX_REFUSALS else 0
-        open_rooms = islice(open_rooms, max_candidates)
+        is_exhausted = len(refused) >= MAX_REFUSALS
+        # Look past the rooms that have refused. An exhausted join tries only the first room, which another
+        # one may have opened meanwhile. Without a candidate, a new room opens.
+        open_rooms = islice(open_rooms, 1 if is_exhausted else len(refused) + 1)
         name = next((room for room in open_rooms if room not in refused), "")
         create = not name
         if create:
             name = f"{find.kind}:{GENERATED_PREFIX}{_random_name(self._dispatcher.random)}"
-        free, sent = self._seats(search, name) if not create else (max_members, 0)
-        self._write(StoredOpening(search=find.search, kind=find.kind, room=name, free=free, sent=sent + 1))
+            opening = StoredOpening(find.search, find.kind, name, max_members, goes_first=is_exhausted)
+        else:
+            opening = search.openings[name][1]
+        if opening.goes_first and create:
+            for room in filter(search.free.__contains__, refused):  # the rooms behind them get their turn
+                search.free.move_to_end(room)
+        self._write(msgspec.structs.replace(opening, sent=opening.sent + 1))
         self._enter(msgspec.structs.replace(find.join, room=name, create=create))
 
     @staticmethod
@@ -104,25 +111,18 @@ class RoomSearch:
     def _on_report(self, report: Report) -> None:
         """Update a room's number of free seats."""
         search = self._modify(report.search)
-        sent = max(0, self._seats(search, report.room)[1] - report.answered)
+        _, opening = search.openings.get(
+            report.room, (0, StoredOpening(report.search, report.kind, report.room, 0))
+        )
+        sent = max(0, opening.sent - report.answered)
         if report.free > 0 or sent:
-            self._write(
-                StoredOpening(
-                    search=report.search, kind=report.kind, room=report.room, free=report.free, sent=sent
-                )
-            )
+            self._write(msgspec.structs.replace(opening, free=report.free, sent=sent))
         elif report.room in search.openings:
             oid, _ = search.openings.pop(report.room)
             search.free.pop(report.room, None)
             self._objects.delete(oid, StoredOpening.KIND)
         if not search.openings:
             del self._searches[report.search]
-
-    @staticmethod
-    def _seats(search: _Search, room: str) -> tuple[int, int]:
-        """The free seats of a room, and how many joins it has not answered yet."""
-        opening = search.openings.get(room)
-        return (opening[1].free, opening[1].sent) if opening is not None else (0, 0)
 
     def _modify(self, search: int) -> _Search:
         """Return a search for modification, converting it from the legacy format if necessary."""
@@ -149,10 +149,11 @@ class RoomSearch:
         """Index an opening in memory, without storing it."""
         search = self._searches.setdefault(opening.search, _Search())
         search.openings[opening.room] = oid, opening
-        if opening.free > opening.sent:
-            search.free[opening.room] = None
-        else:
+        if opening.free <= opening.sent:
             search.free.pop(opening.room, None)
+        elif opening.room not in search.free:
+            search.free[opening.room] = None
+            search.free.move_to_end(opening.room, last=not opening.goes_first)
 
     def check_invariants(self) -> None:
         """Assert that each open room is stored, and listed as free exactly if it has unclaimed seats."""

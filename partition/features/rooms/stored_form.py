@@ -135,6 +135,8 @@ class StoredOpening(StoredRecord):
     room: str
     free: int
     sent: int = 0
+    goes_first: bool = False
+    """It was opened because too many rooms had refused a user, and would never be found behind them."""
 
 
 class LegacySearch(StoredRecord):
