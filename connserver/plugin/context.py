@@ -741,8 +741,8 @@ class Room(ABC):
 class Bot(ABC):
     """A user controlled by the plugin, with a session but no client. Returned by `ctx.bot()`.
 
-    The first `join` creates the bot. It survives failovers and exists until `remove` is called or its plugin
-    is detached. Other members see it in `room.who` and in the `from` field of its events.
+    The first `join` creates the bot. It survives failovers, and ends with its last room, with `remove`, or
+    when its plugin is detached. Other members see it in `room.who` and in the `from` field of its events.
 
     Each method takes effect exactly once, after the handler succeeds, and does nothing if the bot does not
     exist or is not in the room. Bots trigger no presence handlers and receive no `ctx.tell` events.

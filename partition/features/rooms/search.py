@@ -172,6 +172,11 @@ def search_id(kind: str, values: list[object]) -> ObjectId:
     return named_id("room.search", f"{kind}:{values!r}")
 
 
+def has_generated_name(room: str) -> bool:
+    """Whether matchmaking or `Invitations` has named a room."""
+    return room.partition(":")[2].startswith(GENERATED_PREFIX)
+
+
 def continue_search(router: CallRouter, join: Join, via: tuple[int, ...] = ()) -> None:
     """Send a join to the next room that the user is already in or, if none is left, to its search.
 

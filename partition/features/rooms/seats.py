@@ -93,7 +93,7 @@ class Seats:
     def _offered(self, name: str, search: int) -> int:
         """Return how many users a search may send to a room."""
         room = self._rooms.get(name)
-        if room is None or room.search != search or not room.is_listed:
+        if room is None or room.search != search or not room.is_listed or room.is_deserted():
             return 0
         kind = self.kind_of(room)
         if kind is None:

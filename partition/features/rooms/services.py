@@ -42,6 +42,7 @@ class RoomServices:
             turn=turn,
             pauses=core.pauses,
             drains=core.drains,
+            stops=core.stops,
             idle_s=idle_s,
             secret=secret,
         )

@@ -42,6 +42,7 @@ class StoredRoom(StoredRecord):
     rewound_seq: int = 0
     arriving: dict[int, tuple[int, float]] = field(default_factory=dict)
     lock: Lock = ""
+    deserted_at: float = 0.0
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:

@@ -21,7 +21,7 @@ from partition.declared.plugin_table import RoomKind
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.members import REMOVED
 from partition.features.rooms.room import NOT_CONNECTED
-from partition.features.rooms.search import GENERATED_PREFIX, continue_search, search_id
+from partition.features.rooms.search import continue_search, has_generated_name, search_id
 from partition.features.sessions.auth.access import refusal_of
 from partition.features.sessions.profiles import Profiles
 from partition.features.sessions.room_resumes import LeftReason, RoomResumes
@@ -101,9 +101,12 @@ class Memberships:
             )
         if kind.declared.max_members is not None and not kind.is_spectator_join(fields):
             self._limit_matches(session, room, kind)
-        # A client that rejoins a finished match by name must not land in a new, empty one.
-        has_prefix = room.partition(":")[2].startswith(GENERATED_PREFIX)
-        is_generated = has_prefix and kind.declared.max_members is not None
+        # Neither a client that rejoins a finished match by name, nor a late bot, may create it again.
+        is_generated = has_generated_name(room) and kind.declared.max_members is not None
+        if request is None:
+            may_create = not (session.bot and is_generated)
+        else:
+            may_create = is_search or (kind.declared.create and not is_generated)
         join = Join(
             room=room,
             session=session.oid,
@@ -118,7 +121,7 @@ class Memberships:
             fields=fields,
             profile=self._profiles.of(session) if self._profiles.is_needed_in(room) else {},
             question=request,
-            create=request is None or is_search or (kind.declared.create and not is_generated),
+            create=may_create,
             party=party or [],
             continuation=continuation,
             has_siblings=request is None and len(self._sessions.of_user(session.user)) > 1,
@@ -246,6 +249,7 @@ class Memberships:
             session.rooms.setdefault(room, 0)
         if search is not None:
             self._start_queued(search)
+        self._sessions.end_if_idle_bot(session)
 
     def _sync_binding(self, session: Session, room: str, joined: Joined) -> None:
         """Tell a room if the session disconnected or changed connections during the search."""

@@ -393,6 +393,11 @@ class SessionRegistry:
         session.lost = lost
         self._write(session)
 
+    def end_if_idle_bot(self, session: Session) -> None:
+        """End a bot that is in no room. Nothing else would, and its next join creates it again."""
+        if session.bot and not (session.rooms or session.searches):
+            self.end(session)
+
     def end(self, session: Session) -> None:
         """Delete a session after a logout, a kick or its expiry."""
         self._unbind(session)
