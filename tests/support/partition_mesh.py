@@ -35,6 +35,8 @@ class Player:
         self.joined: dict[str, int] = {}
         self.left: dict[str, int] = {}
         """Room → the id of its last join or leave that has succeeded."""
+        self.ended_early: set[str] = set()
+        """The rooms whose `room.left` has preceded the reply to their join, as the libraries remember it."""
 
     def receive(self, message: dict[str, Any]) -> None:
         """Handle a reply or an event."""
@@ -45,12 +47,17 @@ class Player:
                 if message["msg"] in ("room.join", "room.leave"):
                     self._decided(message["msg"], message, str(request["room"]))
         elif message["msg"] == "room.left":
-            self.rooms.pop(message["room"], None)
+            was_member = self.rooms.pop(message["room"], None) is not None
+            if not was_member and message["room"] in self._joining():
+                self.ended_early.add(message["room"])
         elif message["msg"] == "room.shared":
             if message.get("all"):
                 self.rooms[message["room"]] = {}
             if message["room"] in self.rooms:
                 apply(self.rooms[message["room"]], message)
+
+    def _joining(self) -> list[str]:
+        return [one["room"] for one in self.asked.values() if one["msg"] == "room.join"]
 
     def _decided(self, msg: str, reply: dict[str, Any], asked: str) -> None:
         """A join or leave has its reply. Replies can come in any order; the last request counts."""
@@ -60,9 +67,12 @@ class Player:
             last[room] = max(number, last.get(room, 0))
         # in a room with a state, that has come, or has come and the user was taken out since
         is_plain = msg == "room.join" and reply["status"] == 0 and "key" not in reply
-        if is_plain and self.left.get(room, 0) < number:
+        if is_plain and room in self.ended_early:
+            self.ended_early.remove(room)
+        elif is_plain and self.left.get(room, 0) < number:
             self.rooms.setdefault(room, {})
-        joining = [one["room"] for one in self.asked.values() if one["msg"] == "room.join"]
+        joining = self._joining()
+        self.ended_early.intersection_update(joining)
         for name in list(self.rooms):
             is_left = self.left.get(name, 0) > self.joined.get(name, 0)
             if is_left and not any(name.startswith(one) for one in joining):

@@ -237,8 +237,6 @@ class Memberships:
         if not joined.inside:
             if session.rooms.get(room) == joined.number:  # unless it has sent another join since
                 self._sessions.leave_room(session, room)
-                if joined.binding != session.binding:
-                    self.resumes.end_refused_watch(session, room)
             error = error_of(joined.error)
             if error is not None and joined.question is None:
                 self._report_unheard(session, error)
@@ -247,6 +245,8 @@ class Memberships:
             self._profiles.send_readings(session, [room])
         elif not joined.number:  # a stored join can lack its number
             session.rooms.setdefault(room, 0)
+        if joined.inside or room not in session.rooms:
+            self.resumes.follow_join(session, room, is_refused=not joined.inside)
         if search is not None:
             self._start_queued(search)
         self._sessions.end_if_idle_bot(session)
