@@ -24,6 +24,13 @@ class Table(RoomObject):
     def on_leave(self, ctx: Context, member: Member) -> None:
         del self.names[member.key]
 
+    @method("table.lock")
+    def lock(self, ctx: Context, member: Member, is_locked: bool) -> None:
+        if is_locked:
+            ctx.room().lock()
+        else:
+            ctx.room().unlock()
+
     @method("table.kick")
     def kick(self, ctx: Context, member: Member, name: str) -> None:
         for other in ctx.room().members():
@@ -82,6 +89,12 @@ class Evening:
             mesh.tick(0.1)
         for _ in range(dice.randrange(6)):
             mesh.deliver()
+
+    def lock(self) -> None:
+        """Let a random player lock or unlock one of their rooms."""
+        player = self.dice.choice(self.players)
+        room = self.dice.choice([*player.rooms, "club"])
+        self.mesh.ask(player, "table.lock", room=room, is_locked=self.dice.random() < 0.5)
 
     def end(self) -> None:
         """Reconnect all players, and deliver all messages."""

@@ -43,6 +43,11 @@ class Rooms(Feature):
         if tables := turn.player.rooms_of("table"):
             turn.send("table.stake", room=turn.pick(tables), player=turn.player.ref)
 
+    @action(2)
+    def lock(self, turn: Turn) -> None:
+        if tables := turn.player.rooms_of("table"):
+            turn.player.ask("table.lock", room=turn.pick(tables), dice=turn.dice)
+
     @action(12)
     def fight(self, turn: Turn) -> None:
         arenas = turn.player.rooms_of("arena")

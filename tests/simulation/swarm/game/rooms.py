@@ -3,6 +3,7 @@
 from typing import Any, Literal, TypedDict
 
 from connserver import Context, Counted, Member, Object, Result, RoomObject, every, method, shared, transient
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import RoomList
 
 from .ledger import (
@@ -84,6 +85,13 @@ class Table(RoomObject, Holder):
         ctx.room().send_to(side, whisper=[key for key in self.sides if self.sides[key] == side])
         if dice % 11 == 0:
             ctx.room().leave(member.user)
+
+    @method("table.lock")
+    def lock(self, ctx: Context, member: Member, dice: int) -> None:
+        if dice % 2 and ctx.level >= FeatureLevel.SAFE_RULES:
+            ctx.room().lock()
+        else:
+            ctx.room().unlock()
 
     @method("table.show")
     def show(self, ctx: Context, member: Member) -> dict[str, Any]:

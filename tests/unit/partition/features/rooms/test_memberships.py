@@ -19,8 +19,10 @@ from tests.support.partition_mesh import Mesh, Player
 def test_rooms_and_sessions_agree_on_memberships(seed: int) -> None:
     evening = Evening(seed)
     for _ in range(8):
-        for _ in range(12):
+        for number in range(12):
             evening.act()
+            if seed % 2 and number % 4 == 0:
+                evening.lock()
         evening.end()
         evening.check()
     assert not evening.mesh.incidents, evening.mesh.incidents[0]
