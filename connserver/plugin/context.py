@@ -613,7 +613,7 @@ class Objects(ABC):
 
 
 type AccessChange = Literal["lock", "unlock", "reopen", "list", "unlist"]
-"""`reopen` lifts only the lock of `late=False`. An unlisted room is hidden from matchmaking, but not locked."""
+"""`reopen` lifts only the lock of `late=False`. `unlist` hides a room from matchmaking without a lock."""
 
 
 class Room(ABC):
