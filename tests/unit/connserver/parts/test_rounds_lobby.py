@@ -1,5 +1,6 @@
 """`Rounds` as a lobby: it closes and opens, reports a refused start, and lets the host remove spectators."""
 
+from itertools import count
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from connserver import Context, Member, Object, Plugin, Ref, Refused, method, shared
 from connserver.cluster.feature_levels import OLDEST
 from connserver.parts import Invitations, Rounds
+from connserver.protocol.ids import named_id, partition_of
 from connserver.testing import Client, TestWorld
 
 ROUND_S = 60
@@ -177,37 +179,34 @@ def test_a_failed_start_leaves_the_lobby_open_until_its_retry_succeeds() -> None
 def test_automatic_starts_that_wait_for_a_loan_start_one_round() -> None:
     plugin = Plugin("game", "1")
 
-    @plugin.kind("chest")
-    class Chest(Object):
+    @plugin.kind("player", user=True)
+    class Player(Object):
         gold: int = 0
 
-    @plugin.method("chest.fill")
-    def fill(ctx: Context, me: Object, chest: Chest) -> None:
-        chest.gold += 1
+    @plugin.method("game.pay")
+    def pay(ctx: Context, me: Player, other: Player) -> None:
+        other.gold += 1
 
     @plugin.room("lobby", members=(1, 4), wait_s=1)
     class Lobby(Rounds):
-        chest: str = ""
         rounds: int = shared(0)
 
         def begin_round(self, ctx: Context) -> None:
             self.rounds += 1
-            ctx.objects.get(Ref[Chest](self.chest)).gold += 1
+            ctx.objects.get(Ref[Player](banker.oid)).gold += 1
 
     world = TestWorld([plugin])
     host, room = lobby(world)
-    (oid,) = world.all("lobby")
-    chest = world.create(Chest, near=oid)
-    world.put(oid, chest=chest)
-    group = world.group_of(oid)
-    ann = next(player for player in map(world.login, "abcdefgh") if player.group == group)
-    visitor = world.login("visitor", apart_from=ann)
-    ann.join(room)
+    partition = partition_of(named_id("room", room))
+    names = (f"banker{number}" for number in count())
+    banker = world.login(next(name for name in names if partition_of(named_id("user", name)) == partition))
+    visitor = world.login("visitor", apart_from=banker)
+    ann = world.login("ann", apart_from=visitor)
     with world.hold(visitor.group):
-        visitor.start("chest.fill", chest=chest)
+        visitor.start("game.pay", other=banker.oid)
         world.advance(1.1)
-        world.drop(ann)
-        world.resume(ann)
+        ann.join(room)
+        assert not ann.shared(room)["playing"]
     assert host.shared(room)["rounds"] == 1
 
 

@@ -20,7 +20,7 @@ def game(*, replaces_leavers: bool = False, **options: Any) -> Plugin:
 
         def on_leave(self, ctx: Context, member: Member) -> None:
             if replaces_leavers and not member.is_bot:
-                ctx.bot("substitute").join(self.named)
+                ctx.bot(f"substitute-{member.name}").join(self.named)
 
         @method("match.stand_in")
         def stand_in(self, ctx: Context, member: Member) -> None:
