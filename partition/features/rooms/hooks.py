@@ -56,8 +56,7 @@ class RoomHooks:
             if hook == "on_start":
                 return None  # the room has yet to start, and a fix must not start it twice
         stored = None if member is None else _stored(member)
-        call = RoomHook(room.name, hook, user, stored, is_first_start=hook == "on_start" and not room.started)
-        return self._attempt(room, call, self._router.without_hooks)
+        return self._attempt(room, RoomHook(room.name, hook, user, stored), self._router.without_hooks)
 
     def _resume(self, hook: RoomHook) -> None:
         if (room := self._rooms.get(hook.room)) is None:
@@ -76,7 +75,7 @@ class RoomHooks:
                 continuation=0,
             )
             self._executor.list_lost(lost, f"its member is back in {room.name}")
-        elif not (hook.is_first_start and room.started):  # several can wait for the same loan
+        else:
             self._attempt(room, hook, self._router.quarantined is not None)
         self._router.send(room.oid, ReleaseRoom(room.name))
 
