@@ -21,7 +21,7 @@ def recipients_of(context: RunContext, room: str, audience: str | Iterable[str])
             f"send_to takes member keys and teams, such as member.key or '#red', not {audience!r}"
         )
     if context.level < FeatureLevel.SAFE_RULES:  # a node of 0.9.0 would send the event to everybody
-        raise RuntimeError("send_to cannot be used during an upgrade: run `cs-cluster upgrade --finish`")
+        raise ValueError("ctx.room().send_to() needs a finished upgrade; run `cs-cluster upgrade --finish`")
     if ALL in names:
         return None
     kind = context.plugins.room_kind(room).kind
