@@ -27,7 +27,7 @@ Code: TypeAlias = Extensible[
     Literal[
         "unreadable", "misread", "dropped", "invisible", "reset", "constraint", "handler", "kind",
         "migration", "way_back", "grown_default", "default", "record_default", "client", "canary",
-        "retention", "room", "map", "route", "speed", "warning", "uncoded",
+        "retention", "room", "map", "route", "speed", "revealed", "warning", "uncoded",
     ]
 ]  # fmt: skip
 

@@ -127,9 +127,12 @@ class Rounds(RoomObject):
     # --- presence ---
 
     def on_join(self, ctx: Context, member: Member) -> None:
-        """Add the member to the ready check. The first member to join becomes the host."""
+        """Add the member to the ready check. The first player to join becomes the host."""
         self.ready.setdefault(member.key, False)
-        self.host = self.host or member.key
+        if not member.is_bot:
+            self.host = self.host or member.key
+        elif not self.playing:  # the others may be ready, and the bot is not a member yet
+            ctx.timer("round.bot").set(self._begin_if_ready, after_s=0)
 
     def on_start(self, ctx: Context) -> None:
         """Start a round: the host started it, everyone is ready, or `wait_s` has elapsed."""
@@ -156,33 +159,41 @@ class Rounds(RoomObject):
     def on_leave(self, ctx: Context, member: Member) -> None:
         """Choose a new host if necessary, and start the round if all remaining members are ready."""
         ctx.timer(_away_timer(member)).cancel()
-        self._drop([member.key])
+        self._drop(ctx, [member.key])
         self._begin_if_ready(ctx)
 
     def _forget_lost(self, ctx: Context, user: str = "") -> None:
         """Stop waiting for a disconnected member. A stored timer can lack `user`, meaning all."""
         members = ctx.room().members()
-        self._drop([member.key for member in members if not member.online and user in ("", member.user)])
+        lost = [member.key for member in members if not member.online and user in ("", member.user)]
+        self._drop(ctx, lost)
         self._begin_if_ready(ctx)
 
     def _drop_former_members(self, ctx: Context) -> None:
         """Drop members who are still listed because a subclass's `on_leave` failed and was rolled back."""
         present = {member.key for member in ctx.room().members()}
-        self._drop([key for key in self.ready if key not in present])
+        self._drop(ctx, [key for key in self.ready if key not in present])
 
-    def _drop(self, keys: list[str]) -> None:
+    def _drop(self, ctx: Context, keys: list[str]) -> None:
         for key in keys:
             self.ready.pop(key, None)
-        if self.host not in self.ready:
-            self.host = next(iter(self.ready), "")
+        players = _players(self, ctx)
+        if self.host not in players:
+            self.host = next(iter(players), "")
 
     def _begin_if_ready(self, ctx: Context) -> None:
         with suppress(Refused):  # too few members are connected, or the kind is draining
             _begin_or_refuse(self, ctx)
 
 
+def _players(room: Rounds, ctx: Context) -> dict[str, bool]:
+    """Return the ready flags without those of bots, which can neither get ready nor act as the host."""
+    bots = {member.key for member in ctx.room().members() if member.is_bot}
+    return {key: is_ready for key, is_ready in room.ready.items() if key not in bots}
+
+
 def _begin_or_refuse(room: Rounds, ctx: Context) -> None:
-    if not room.playing and room.ready and all(room.ready.values()):
+    if not room.playing and (players := _players(room, ctx)) and all(players.values()):
         ctx.room().start()
         # `on_start` is a separate transaction. If it fails, the members can get ready again.
         room.ready = dict.fromkeys(room.ready, False)

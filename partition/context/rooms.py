@@ -19,7 +19,7 @@ from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, Value, is_key, pack, shown
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room
-from partition.context.recipients import recipients_of
+from partition.context.recipients import recipients_of, refuse_team_in_field
 from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
@@ -93,7 +93,9 @@ class RunRoom(Room):
         self._name = name
 
     def send(self, **fields: Any) -> None:
-        self._context.add(RoomSend(room=self._name, fields=_event_fields(self._name, fields)))
+        event = _event_fields(self._name, fields)
+        refuse_team_in_field(self._context, event)
+        self._context.add(RoomSend(room=self._name, fields=event))
 
     def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
         to = recipients_of(self._context, self._name, audience)

@@ -25,8 +25,8 @@ def team_violations(field: Any) -> Iterator[str]:
         if own.startswith("#") and own != SPECTATORS:
             yield f"its keys are member keys or {SPECTATORS!r}, unlike {own!r}; teams go into its values"
         for team in names_in(teams):
-            if not team.startswith("#") or team.split() != [team]:
-                yield f"a team's name is '#' and one word, such as '#red', unlike {team!r}"
+            if not team.startswith("#") or team.split() != [team] or "," in team:
+                yield f"a team's name is '#' and one word without a comma, such as '#red', unlike {team!r}"
 
 
 class Teams:

@@ -3,9 +3,9 @@
     .venv/bin/python scripts/bench/audiences.py [--only WORD,WORD] [TREE...]
 
 Each case is a room in which all entries move in every tick. With teams, a third of the entries goes to each
-of two teams and a third to both, and 2 % change their audience per tick. The figures are medians of a primary's
-CPU time per tick in µs, without sockets. All cases and source trees take turns on one core. The ratio compares
-a tree with the first one that has the case.
+of two teams and a third to both, and 2 % change their audience per tick. The figures are medians of a
+primary's CPU time per tick in µs, without sockets. All cases and source trees take turns on one core. The
+ratio compares a tree with the first one that has the case.
 """
 
 import argparse

@@ -49,7 +49,7 @@ class Admission:
         user = join.user
         with suppress(PluginLoadError):  # the hook of a newcomer fails too if the object cannot be read
             live = self._outcomes.dispatcher.store.live(room.object)
-            if live is not None and is_barred(live, Ref(user), self._outcomes.now):
+            if live is not None and not join.is_bot and is_barred(live, Ref(user), self._outcomes.now):
                 return "barred"
         # A player who merely has the name of a bot has not been admitted.
         if user in room.users and (join.is_bot or room.has_player(user) or user in room.guests):

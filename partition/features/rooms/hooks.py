@@ -22,13 +22,13 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import NoCrashGuard, quarantine_error
 from partition.kernel.handlers.arguments import REFUSAL_OK
 from partition.kernel.handlers.invocation import Invocation, missing_method
-from partition.kernel.handlers.policies import BEST_EFFORT, STORED
+from partition.kernel.handlers.policies import BEST_EFFORT, ROUND_START, STORED
 from partition.messages.callers import Caller
 from partition.messages.operations import CallObject, ReleaseRoom, RoomHook, StoredMember, hook_sender
 from partition.objects.transaction import Blocked
 
 START_REFUSED = "_on_start_refused"
-"""The method of a part, such as `Rounds`, that receives the refusal of `on_start`."""
+"""The method of a part, such as `Rounds`, that receives the refusal or failure of `on_start`."""
 
 
 class RoomHooks:
@@ -95,6 +95,7 @@ class RoomHooks:
         if hook.name == "on_start":
             on_refusal = self._outcomes.plugins.internals.get(f"{method.plugin}.{room.kind}.{START_REFUSED}")
         if on_refusal is not None:
+            invocation.policy = ROUND_START
             invocation.arguments = {REFUSAL_OK: True}
         outcome = self._executor.execute(invocation, hook)
         self._outcomes.save_transients(room.object)

@@ -56,6 +56,8 @@ class Seats:
     def mark_started(self, room: Room, kind: RoomKind) -> None:
         """Record a start, which locks a room with `late=False`."""
         room.started = True
+        if room.lock:
+            room.former = []  # they have left a locked lobby, and have no part in this round
         if room.lock == "unlocked":
             room.lock = ""
         self._rooms.write(room)

@@ -7,9 +7,8 @@ from typing import Any
 
 from connserver.protocol.annotations import Choice, walk
 from partition.features.rooms.room import Room
-from partition.features.sync.audiences import audience_of
 from partition.objects.schema.kinds import Kind
-from partition.objects.teams import ALL, SPECTATORS, Teams
+from partition.objects.teams import ALL, SPECTATORS, Teams, names_in
 
 
 class UnknownNames:
@@ -23,29 +22,52 @@ class UnknownNames:
         """Check the entries in `state`, which has some of the room's shared fields."""
         for name, entries in state.items():
             field = kind.fields[name].shared
-            if field is None or not field.is_by_entry:
-                continue
+            assert field is not None
+            what = f"an entry of `{name}`"
+            if field.owner or field.teams:
+                # Such a key can also be that of a player who has yet to join, or of an army without one.
+                for key in self._unchecked(room, kind, teams, entries):
+                    if key.startswith("#") or _correction(room, teams, key):
+                        self._report(room, kind, teams, key, what)
             if field.seen_by:
-                names = (each for key, entry in entries.items() for each in audience_of(field, key, entry))
-            else:
-                names = (key for key in entries if key.startswith("#"))
-            self.check(room, kind, teams, names, f"an entry of `{name}`")
+                names = (each for entry in entries.values() for each in names_in(entry.get(field.seen_by)))
+                self.check(room, kind, teams, names, what)
 
     def check(self, room: Room, kind: Kind, teams: Teams, audience: Iterable[str], what: str) -> None:
         """Check the audience of `what`."""
+        unknown = self._unchecked(room, kind, teams, audience)
+        for name in sorted(unknown - teams.by_own_name.keys())[:1]:
+            self._report(room, kind, teams, name, what)
+
+    def _unchecked(self, room: Room, kind: Kind, teams: Teams, names: Iterable[str]) -> set[str]:
+        """Return the names that belong to no team or viewer, unless they were checked before."""
         if kind not in self._checked:
             self._checked[kind] = {ALL, SPECTATORS, *_declared_teams(kind)}
         checked = self._checked[kind]
-        checked.update(teams.members, teams.by_own_name)
-        names = set(audience) - checked
-        checked |= names
-        if unknown := [name for name in names if not room.viewers_of(name)]:
-            existing = ", ".join(sorted(teams.members)) or "none"
-            self._warn(
-                f"room {room.name}: {what} is addressed to {min(unknown)!r}, which is no `member.key` and no "
-                f"team in a field with teams=True (teams: {existing}). If it is a team that gets members "
-                'later, list the teams in the annotation: dict[str, Literal["#red", "#blue"]]'
-            )
+        checked.update(teams.members)
+        unchecked = set(names) - checked
+        checked |= unchecked
+        return {name for name in unchecked if not room.viewers_of(name)}
+
+    def _report(self, room: Room, kind: Kind, teams: Teams, name: str, what: str) -> None:
+        advice = 'if it gets members later, list the teams, as in dict[str, Literal["#red", "#blue"]]'
+        if not name.startswith("#"):
+            advice = "name a `member.key`, or a team with its '#'"
+        elif not kind.teams:
+            advice = "declare the field that assigns the teams with teams=True"
+        self._warn(
+            f"room {room.name}: {what} is for {name!r}, which is no member or team (teams: "
+            f"{', '.join(sorted(teams.members)) or 'none'}); {_correction(room, teams, name) or advice}"
+        )
+
+
+def _correction(room: Room, teams: Teams, name: str) -> str:
+    """Return advice if a name evidently means a team or member."""
+    if f"#{name}" in teams.members:
+        return f"write '#{name}'"
+    if any(viewer.name == name and not viewer.watches for viewer in room.viewers.values()):
+        return "use `member.key` instead of `member.name`"
+    return "separate names by spaces, without commas" if "," in name else ""
 
 
 def _declared_teams(kind: Kind) -> list[str]:

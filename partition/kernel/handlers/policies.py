@@ -170,6 +170,12 @@ SETUP: Final = _exception(
     when_blocked=WhenBlocked.SKIP,
     on_failure=OnFailure.REPEAT,
 )
+ROUND_START: Final = _exception(
+    STORED,
+    "The `on_start` of `Rounds`",
+    "The host gets the error, and a later attempt could find other players.",
+    on_failure=OnFailure.REPLY,
+)
 
 # --- awaited work, whose caller can handle a failure ---
 

@@ -51,7 +51,7 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
 
 def _check_audience(shared: Shared, entry: Type) -> None:
     if shared.teams and (shared.fast or not _holds_names(entry)):
-        raise TypeError("`teams` needs a dict[str, str] or dict[str, set[str]] that is not fast")
+        raise TypeError("`teams` needs a stored dict of strings or sets of them; make an enum a StrEnum")
     if shared.seen_by == "":
         return
     members = entry.members if isinstance(entry, Record) else ()

@@ -63,6 +63,21 @@ def _differences(old: Declared, new: Declared) -> list[Difference]:
     return list(comparer.compare(old.shape, new.shape, place))
 
 
+def revealed_fields(old: Declarations, new: Declarations) -> Iterator[Finding]:
+    """Yield the shared fields whose hidden values would reach further clients at the switch."""
+    for name in old.received.keys() & new.received.keys():
+        for field, options in new.received[name].restricted.items():
+            lost = set(old.received[name].restricted.get(field, ())).difference(options)
+            if {"owner", "seen_by"}.intersection(options):  # each entry still has an audience
+                lost &= {"roles"}
+            if lost:
+                text = (
+                    f"In {name}, {field} loses `{min(lost)}`, so clients get what it has hidden from them. "
+                    "To prevent that, keep the option."
+                )
+                yield Finding("revealed", "harm", text)
+
+
 def _retargeted(old: Declared, new: Declared, kinds: Container[str]) -> Iterator[Difference]:
     """The work of a removed kind waits for its return, and the scan reports that removal instead."""
     remaining = [each for each in old.targets if each in kinds]

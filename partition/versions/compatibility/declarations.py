@@ -67,6 +67,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `factories`: by "CLASS.MEMBER", the `repr` of the collection or record that a `default_factory` makes.
     * `role`: whether a kind is the game's own, a built-in part's, or a part's with nothing worth keeping.
     * `targets`: the kinds on which a handler runs.
+    * `restricted`: by shared field, the options that limit who receives it.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -89,6 +90,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     retired_defaults: dict[str, str] = {}
     factories: dict[str, str] = {}
     role: Role = "game"
+    restricted: dict[str, tuple[str, ...]] = {}
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -275,8 +277,16 @@ class _Describer:
     def visible_fields(self, kind: Kind) -> Declared:
         entity = self._table.entities.get(kind.cls)
         names = (*entity.public, *entity.private) if entity else ()
-        fields = (each for each in kind.fields.values() if each.shared or each.name in names)
-        return Declared(self._plugin, Shape("record", kind.cls.__name__, slots=self._fields(fields)))
+        fields = [each for each in kind.fields.values() if each.shared or each.name in names]
+        restricted = {
+            each.name: tuple(
+                option for option in ("owner", "seen_by", "roles") if getattr(each.shared, option)
+            )
+            for each in fields
+            if each.shared
+        }
+        shape = Shape("record", kind.cls.__name__, slots=self._fields(fields))
+        return Declared(self._plugin, shape, restricted=restricted)
 
     def _fields(self, fields: Iterable[Field]) -> dict[str, Slot]:
         slots = {}

@@ -12,7 +12,8 @@ def page(room: str, count: int):
         exec(code, names)
     world = TestWorld([names["plugin"]], check_logins=False)
     players = [world.login(f"p{number}") for number in range(count)]
-    return world, [player.join(room) for player in players][0], players
+    (name,) = {player.join(room) for player in players}
+    return world, name, players
 
 
 def test_a_card_is_shown_to_one_opponent() -> None:

@@ -19,7 +19,7 @@ def game(*, teams: int = 1, **options: Any) -> Plugin:
     plugin = Plugin("game", "1")
     Invitations(plugin, "friends", "lobby")
 
-    @plugin.room("lobby", members=(1, 4), **{"wait_s": None, "late": False, **options})
+    @plugin.room("lobby", **{"members": (1, 4), "wait_s": None, "late": False, **options})
     class Lobby(Rounds):
         rounds: int = shared(0)
         divisor: int = 1
@@ -32,6 +32,10 @@ def game(*, teams: int = 1, **options: Any) -> Plugin:
 
         def on_watch(self, ctx: Context, member: Member) -> None:
             pass
+
+        @method("lobby.fill")
+        def fill(self, ctx: Context, member: Member) -> None:
+            ctx.bot("bot").join(self.named)
 
         @method("lobby.lock")
         def lock(self, ctx: Context, member: Member) -> None:
@@ -240,3 +244,60 @@ def test_a_stored_list_of_removed_players_bars_them() -> None:
     world.put(oid, removed=[ann.oid])
     world.restart(1)
     assert refusal(ann, room) == "removed"
+
+
+def test_a_player_who_left_a_locked_lobby_has_no_part_in_the_next_round() -> None:
+    world = TestWorld([game()])
+    host, room = lobby(world)
+    ann = world.login("ann")
+    ann.join(room)
+    host.call("lobby.lock", room=room)
+    ann.call("room.leave", room=room)
+    host.call("round.start", room=room)
+    assert refusal(ann, room) == "locked"
+
+
+def test_a_start_that_fails_tells_the_host_and_does_not_happen_later() -> None:
+    world = TestWorld([game()])
+    host, room = lobby(world)
+    world.put(room, divisor=0)
+    assert host.call("round.start", room=room)["error"] == "plugin_error"
+    assert refused_starts(host)[0][1]["code"] == "plugin_error"
+    world.put(room, divisor=1)
+    world.use([game()])
+    world.advance(30)
+    assert not host.shared(room)["playing"] and not world.parked
+
+
+def test_a_bot_is_neither_the_host_nor_waited_for() -> None:
+    world = TestWorld([game()])
+    host, room = lobby(world)
+    host.call("lobby.fill", room=room)
+    ann = world.login("ann")
+    ann.join(room)
+    host.call("room.leave", room=room)
+    assert ann.shared(room)["host"] == "ann"
+    ann.call("round.ready", room=room)
+    assert ann.shared(room)["playing"]
+    world.check()
+
+
+def test_a_bot_that_fills_the_lobby_starts_the_round_of_a_ready_player() -> None:
+    world = TestWorld([game(members=(2, 4))])
+    host, room = lobby(world)
+    host.call("round.ready", room=room)
+    assert not host.shared(room)["playing"]
+    host.call("lobby.fill", room=room)
+    world.advance(0.1)
+    assert host.shared(room)["playing"]
+    world.check()
+
+
+def test_the_game_can_add_a_removed_bot_again() -> None:
+    world = TestWorld([game()])
+    host, room = lobby(world)
+    host.call("lobby.fill", room=room)
+    host.call("round.remove", room=room, player="bot")
+    assert list(host.shared(room)["ready"]) == ["host"]
+    host.call("lobby.fill", room=room)
+    assert list(host.shared(room)["ready"]) == ["host", "bot"]

@@ -10,6 +10,7 @@ import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, method, shared
 from connserver.cluster.feature_levels import OLDEST, FeatureLevel
+from connserver.devtools.game_types.description import _Reader
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
 from partition.features.sync import outdated_states
@@ -181,6 +182,16 @@ def test_a_former_member_watches_like_any_spectator():
     assert bob.shared("table")["hands"] == {"bob": 5} and list(bob.shared("table")["cards"]) == ["c"]
 
 
+def test_taking_a_seat_ends_the_watching_in_another_tab():
+    world, run, _ = table("ann")
+    tab = world.login("bob")
+    tab.join("table", watch=True)
+    world.login("bob").join("table")
+    run(lambda room, ctx: room.cards.update(c=Card(1, "#spectators")))
+    assert tab.events()[-1] == {"msg": "room.left", "room": "table", "reason": "removed"}
+    world.check()
+
+
 def test_audiences_work_in_a_room_that_hides_names():
     _, run, ann, bob = table("ann", "bob", names=False)
 
@@ -207,7 +218,43 @@ def test_an_update_that_adds_an_audience_hides_the_existing_entries(fast):
     assert ann.shared("table")["cards"] == {"hand": {"rank": 2}}
 
 
+@pytest.mark.parametrize("rollback", [False, True])
+@pytest.mark.parametrize("option", [{"seen_by": "audience"}, {"owner": True}, {"roles": ["judge"]}])
+def test_an_update_that_would_reveal_a_field_needs_consent(option, rollback):
+    public = room_with(dict[str, Card], {"deck": Card(1)})
+    world = TestWorld([public])
+    world.use([room_with(dict[str, Card], {"deck": Card(1)}, version="2", **option)])
+    ann = world.login("ann")
+    ann.join("table")
+    with pytest.raises(PluginLoadError, match=f"cards loses `{next(iter(option))}`"):
+        world.use([public], rollback=rollback)
+    assert not ann.shared("table").get("cards")
+    world.use([public], rollback=rollback, allow_harm=True)
+    assert list(ann.shared("table")["cards"]) == ["deck"]
+
+
+def test_an_update_may_replace_owner_with_seen_by():
+    world = TestWorld([room_with(dict[str, Card], owner=True)])
+    world.use([room_with(dict[str, Card], version="2", seen_by="audience")])
+    world.check()
+
+
+def test_generated_types_lack_the_audience():
+    game = _Reader(assemble([room_with(dict[str, Card], seen_by="audience")])).read()
+    assert [member.name for member in game.records["Card"]] == ["rank"]
+
+
 # --- events ---
+
+
+@pytest.mark.parametrize("fields", [{"to": "#wolves"}, {"audience": ["ann", "#wolves"]}])
+def test_send_fails_if_it_is_given_a_team_as_recipients(fields):
+    world, run, _, bob = table("ann", "bob")
+    run(lambda room, ctx: room.sides.update(ann="#wolves"))
+    run(lambda room, ctx: ctx.room().send(text="psst", **fields))
+    run(lambda room, ctx: ctx.room().send(text="fade", to="#ff0000", audience="ann"))
+    assert lines(bob) == ["fade"]
+    assert "write send_to(" in "".join(world.incidents.values())
 
 
 def test_an_event_goes_to_the_team_as_it_is_at_the_call():
@@ -306,18 +353,21 @@ def test_a_wrong_team_fails_the_handler_or_the_load(sides, advice):
 
 
 @pytest.mark.parametrize(
-    "mistake",
+    ("mistake", "advice"),
     [
-        lambda room, ctx: room.cards.update(c=Card(1, "ann wolves")),
-        lambda room, ctx: room.units.update(c=Card(1, "#wolfs")),
-        lambda room, ctx: room.hands.update({"#wolfs": 1}),
-        lambda room, ctx: ctx.room().send_to("wolves"),
+        (lambda room, ctx: room.cards.update(c=Card(1, "#wolves wolves")), "'wolves', .*write '#wolves'"),
+        (lambda room, ctx: room.units.update(c=Card(1, "#wolfs")), r"'#wolfs', .*\(teams: #wolves\)"),
+        (lambda room, ctx: room.cards.update(c=Card(1, "#all,#wolves")), "without commas"),
+        (lambda room, ctx: room.hands.update({"#wolfs": 1}), "`hands` is for '#wolfs'"),
+        (lambda room, ctx: room.hands.update(ann=1, absent=2), "`member.key` instead of `member.name`"),
+        (lambda room, ctx: room.sides.update(ann="#wolves"), "`member.key` instead of `member.name`"),
+        (lambda room, ctx: ctx.room().send_to("bob"), "an event is for 'bob'"),
     ],
 )
-def test_an_audience_that_names_nobody_is_reported_once(mistake):
-    _, run, _ = table("ann")
-    run(lambda room, ctx: room.sides.update(ann="#wolves"))
-    with pytest.warns(UserWarning, match=r"'(#wolfs|wolves)', which is no .*teams: #wolves") as caught:
+def test_an_audience_that_names_nobody_is_reported_once(mistake, advice):
+    _, run, _ = table("ann", names=False)
+    run(lambda room, ctx: room.sides.update({ctx.room().members()[0].key: "#wolves"}))
+    with pytest.warns(UserWarning, match=advice) as caught:
         run(mistake)
         run(mistake)
     assert len(caught) == 1
@@ -325,7 +375,7 @@ def test_an_audience_that_names_nobody_is_reported_once(mistake):
 
 def test_entries_that_a_room_begins_with_are_checked_too():
     world = TestWorld([room_with(dict[str, Card], {"c": Card(1, "#red")}, seen_by="audience")])
-    with pytest.warns(UserWarning, match="an entry of `cards` is addressed to '#red'"):
+    with pytest.warns(UserWarning, match="an entry of `cards` is for '#red', .*teams=True"):
         world.login("ann").join("table")
 
 

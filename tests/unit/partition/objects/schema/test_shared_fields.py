@@ -50,7 +50,7 @@ def test_a_fast_field_is_transient_and_the_others_are_stored() -> None:
         (
             dict[str, Pawn],
             {"at": ("x", "y"), "fast": True, "owner": True},
-            "`at` and `owner` are mutually exclusive",
+            "`at` cannot be combined with `owner`",
         ),
         (dict[str, int], {"at": ("x", "y"), "fast": True}, "`at` needs entries of a TypedDict"),
     ],
