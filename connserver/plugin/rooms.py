@@ -210,9 +210,9 @@ class RoomObject(Object):
         """Called when a spectator joins. Raise `Refused` to reject the spectator.
 
         A room accepts spectators only if its class overrides this method. A client spectates by joining with
-        the room's name and `watch=True`. Spectators see the state that is visible to all members. They take
-        no seat, are not listed as members, and cannot call the room's methods. Additional parameters are
-        filled, and its result is read, as in `on_join`.
+        the room's name and `watch=True`; for a member, that is an ordinary join. Spectators see the public
+        state, and the entries for `"#spectators"`. They take no seat, are not listed as members, and cannot
+        call the room's methods. Additional parameters are filled, and its result is read, as in `on_join`.
         """
 
     def on_lost(self, ctx: Context, member: Member) -> None:

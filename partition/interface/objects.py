@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import PurePath, PureWindowsPath
 from typing import Any, Final, NamedTuple
 
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.plugin.package import Files, unpack
 from partition.objects.schema.kinds import NAME, PLUGIN_SET_KIND, TIMER, USER
@@ -57,9 +58,11 @@ def running_plugins(images: Iterable[Image]) -> list[StoredPlugin]:
 
 
 def has_earlier_code(images: Iterable[Image]) -> bool:
-    """Whether an earlier release has stored one of the plugins' versions."""
+    """Whether an earlier release has stored a version that a plugin runs."""
     plugin_sets = readable(image for image in images if image.kind == PLUGIN_SET_KIND)
-    return any(PluginSet.of(fields).levels for _, fields in plugin_sets)
+    return any(
+        level < KNOWN for _, each in plugin_sets for level in PluginSet.of(each).chosen_levels.values()
+    )
 
 
 def plugin_code(kind: str, fields: dict[str, Any]) -> list[tuple[str, str, str]]:

@@ -7,6 +7,7 @@ import pytest
 from connserver import Context, Member, Object, Plugin, RoomObject, method
 from connserver.parts import Invitations
 from connserver.testing import TestWorld
+from partition.features.rooms import search
 
 
 def game(*, replaces_leavers: bool = False, **options: Any) -> Plugin:
@@ -54,6 +55,17 @@ def test_the_room_and_its_bots_end_with_the_last_player_despite_a_crash(replaces
     assert "filler" in ann.call("room.who", room=room)["members"]
     for _ in world.steps_of(lambda: ann.call("room.leave", room=room)):
         assert_ended(world)
+
+
+def test_a_match_that_the_previous_release_has_named_ends_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = TestWorld([game()])
+    ann = world.login("ann")
+    with monkeypatch.context() as patch:
+        patch.setattr(search, "GENERATED_PREFIX", "")
+        room = ann.join("match")
+    assert bots(world) == ["filler"] and "cs." not in room
+    ann.call("room.leave", room=room)
+    assert_ended(world)
 
 
 def test_a_private_room_ends_too() -> None:
