@@ -66,15 +66,15 @@ class Visibility:
         if not self._restricted:
             return {COMMON: change} if change else {}
         parts: dict[Part, dict[str, Any]] = {}
+        for verb, path, edit in edits_in(change):
+            parts.setdefault(self._part_at(path), {}).setdefault(verb, []).append(edit)
         for name, value in change.get("set", {}).items():
             field = self._restricted.get(name)
             if field is None or not field.owner or field.seen_by:
                 parts.setdefault(self._part_at([name]), {}).setdefault("set", {})[name] = value
                 continue
             for key, entry in value.items():
-                parts[name, key] = {"set": {name: {key: entry}}}
-        for verb, path, edit in edits_in(change):
-            parts.setdefault(self._part_at(path), {}).setdefault(verb, []).append(edit)
+                parts.setdefault((name, key), {})["set"] = {name: {key: entry}}
         for name, field in self._restricted.items():
             if field.seen_by and (delta := parts.pop((name, ""), None)):
                 before, after = states()
