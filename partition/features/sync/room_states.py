@@ -79,6 +79,8 @@ class RoomStates:
         for room in self.rooms.with_objects():
             room.fast = room.updates = room.teams = None  # they refer to the old classes
             self._store.fast_changed(room.object, {})
+        if self._unknown_names is not None:
+            self._unknown_names.reset()
         return changed
 
     # --- stored fields ---

@@ -16,7 +16,11 @@ class UnknownNames:
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
-        self._checked: dict[Kind, set[str]] = {}
+        self._checked: dict[str, set[str]] = {}
+
+    def reset(self) -> None:
+        """Check all names again, because the plugins have changed."""
+        self._checked.clear()
 
     def check_entries(self, room: Room, kind: Kind, teams: Teams, state: Any) -> None:
         """Check the entries in `state`, which has some of the room's shared fields."""
@@ -41,9 +45,9 @@ class UnknownNames:
 
     def _unchecked(self, room: Room, kind: Kind, teams: Teams, names: Iterable[str]) -> set[str]:
         """Return the names that belong to no team or viewer, unless they were checked before."""
-        if kind not in self._checked:
-            self._checked[kind] = {ALL, SPECTATORS, *_declared_teams(kind)}
-        checked = self._checked[kind]
+        if kind.name not in self._checked:
+            self._checked[kind.name] = {ALL, SPECTATORS, *_declared_teams(kind)}
+        checked = self._checked[kind.name]
         checked.update(teams.members)
         unchecked = set(names) - checked
         checked |= unchecked
