@@ -247,7 +247,9 @@ def test_generated_types_lack_the_audience():
 # --- events ---
 
 
-@pytest.mark.parametrize("fields", [{"to": "#wolves"}, {"audience": ["ann", "#wolves"]}])
+@pytest.mark.parametrize(
+    "fields", [{"to": "#wolves"}, {"to": "#spectators"}, {"audience": ["ann", "#wolves"]}]
+)
 def test_send_fails_if_it_is_given_a_team_as_recipients(fields):
     world, run, _, bob = table("ann", "bob")
     run(lambda room, ctx: room.sides.update(ann="#wolves"))
