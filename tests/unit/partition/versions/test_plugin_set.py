@@ -5,10 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import OLDEST
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_PART_BYTES
+from partition.interface.objects import has_earlier_code
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
+from partition.objects.schema.kinds import PLUGIN_SET_KIND
 from partition.objects.store import Store
 from partition.versions.plugin_set import (
     CODE,
@@ -86,3 +89,13 @@ def test_incomplete_code_is_ignored() -> None:
     oid = next(iter(store.images(CODE))).oid
     objects.delete(oid, CODE)
     assert read_code(store) == {}
+
+
+@pytest.mark.parametrize(("old", "expected"), [(ONE, False), (TWO, True)])
+def test_only_the_running_version_makes_a_backups_code_that_of_an_earlier_release(old, expected):
+    store = Store()
+    plugin_set = PluginSet().attached("world", ONE, 100).reloaded("world", TWO)
+    plugin_set = replace(plugin_set, levels={old.digest: int(OLDEST)})
+    code = dict.fromkeys(plugin_set.digests, b"code")
+    write_plugin_set(SystemObjects(store, TurnBuilder()), 0, plugin_set, code)
+    assert has_earlier_code(store.images(PLUGIN_SET_KIND)) is expected
