@@ -1,8 +1,8 @@
 """`Rounds`: rooms that wait until the host starts a round or everyone is ready.
 
 `ready` lists the members who are present, in the order in which they joined. It decides who is the host and
-whether everyone is ready. A disconnected member stays on it for a while, so that a short outage changes
-neither.
+whether everyone is ready; bots count for neither. A disconnected member stays on it for a while, so that a
+short outage has no effect.
 """
 
 from contextlib import suppress
@@ -43,7 +43,7 @@ class Rounds(RoomObject):
     * `round.spectators`: gives the host the keys of the spectators.
 
     During a round, calls that do not concern spectators are refused with `playing`. The host is the earliest
-    member who is still present. If `wait_s` is a number, the first round can also start automatically. If
+    player who is still present. If `wait_s` is a number, the first round can also start automatically. If
     `begin_round` [refuses](rooms.md#rounds), the host is told why.
 
     A subclass that overrides `on_join`, `on_start`, `on_lost`, `on_back` or `on_leave` must call the base

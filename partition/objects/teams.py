@@ -30,7 +30,7 @@ def team_violations(field: Any) -> Iterator[str]:
 
 
 class Teams:
-    """Who is in which team, according to the values of a room's `teams` fields."""
+    """The team memberships in a room's `teams` fields."""
 
     def __init__(self, fields: Iterable[Mapping[str, Any]] = ()) -> None:
         self.by_own_name: dict[str, set[str]] = {}

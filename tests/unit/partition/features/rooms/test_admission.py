@@ -1,4 +1,4 @@
-"""Who may enter a locked room, and where matchmaking sends players whom rooms refuse."""
+"""Admission to locked rooms, and matchmaking after refused joins."""
 
 from functools import partial
 from typing import Any
