@@ -32,6 +32,9 @@ window.t = {
 };
 """
 
+SIZES = ((1280, 800), (390, 720), (844, 390))
+"""A desktop, and a phone held upright and sideways."""
+
 
 class PageError(AssertionError):
     """An expression could not be evaluated: it threw an error, or the page navigated away."""
@@ -167,6 +170,10 @@ class Tab:
         self.send("Emulation.setDeviceMetricsOverride", **size)
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self.send("Emulation.setEmulatedMedia", features=[scheme])
+
+    def layout_faults(self) -> list[str]:
+        """Return the broken words, and the controls that are covered, out of reach or without a label."""
+        return self.run(Path(__file__).with_name("layout.js").read_text())
 
     def picture(self, file: Path) -> None:
         """Save a screenshot as a PNG."""
