@@ -21,14 +21,14 @@ from typing import Any, Final
 from connserver import telemetry
 from connserver.admin.operations import audited
 from connserver.admin.plugins.consent import ConsentMissing
-from connserver.admin.roles import Operator
+from connserver.admin.roles import VIEWER, Operator
 from connserver.cluster.admin_api.base import json_default
 from connserver.config import Endpoint
 from connserver.console.access import Access, LoginNeeded
 from connserver.console.caller import Caller, Console
 from connserver.console.operations import DEV_OPERATIONS, OPERATIONS, ConsoleOperation
 from connserver.console.playground import connect_sources
-from connserver.errors import ConnServerError, FeatureOff, StalePlan
+from connserver.errors import ConnServerError, FeatureOff, NotFound, StalePlan
 from connserver.protocol.model import unique_map
 from connserver.runtime.web_files import find, media_type
 from connserver.runtime.web_files.site import LIBRARY, LIBRARY_FILE
@@ -150,6 +150,8 @@ class _Handler(WebHandler):
             status, reply = refused.status, {"error": str(refused), "code": refused.code}
         except LoginNeeded as error:
             status, reply = HTTPStatus.UNAUTHORIZED, {"error": str(error), "code": "login"}
+        except NotFound as error:
+            status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "not_found"}
         except FeatureOff as error:
             status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "off"}
         except StalePlan as error:
@@ -220,7 +222,12 @@ def allowed_operations(
 ) -> list[dict[str, Any]]:
     """Describe the operations that an operator may use."""
     return [
-        {"name": operation.name, "harms": operation.harms, "arguments": operation.arguments}
+        {
+            "name": operation.name,
+            "harms": operation.harms,
+            "is_audited": operation.role != VIEWER,
+            "arguments": operation.arguments,
+        }
         for operation in operations.values()
         if operator.may(operation.role)
     ]

@@ -2,7 +2,7 @@
 
 import { parse, stringify } from "./exact.js";
 
-const UNREACHABLE = "The console is not responding. Run `cs-cluster console` again and open the URL it prints.";
+const UNREACHABLE = "The console is not responding. The game may still be running. Run `cs-cluster console` again and open the URL it prints.";
 
 /** A failed call. `message` says what to do; the values of `code` are in connserver/console/server.py. */
 export class Failure extends Error {
@@ -37,15 +37,15 @@ const parseResponse = (text) => {
   }
 };
 
-/** Runs an operation and returns its result. Throws a Failure, or the abort reason of `signal`. */
+/** Runs an operation and returns its result. Throws a Failure, also when `signal` aborts it. */
 export const call = async (name, args = {}, signal = undefined) => {
   let response, text;
   try {
     const headers = { "Content-Type": "application/json", Authorization: `Bearer ${pass}` };
     response = await fetch(`api/${name}`, { method: "POST", headers, body: stringify(args), signal });
     text = await response.text();
-  } catch (error) {
-    throw signal?.aborted ? error : new Failure(UNREACHABLE, "gone");
+  } catch {
+    throw new Failure(UNREACHABLE, "gone");
   }
   const reply = parseResponse(text);
   if (response.ok) return reply.result;
@@ -58,9 +58,11 @@ export const session = { operator: "", role: "", cluster: "", operations: new Ma
 
 export const may = (name) => session.operations.has(name);
 
+export const tokenInUrl = () => new URLSearchParams(location.hash.slice(1)).get("token");
+
 /** Logs in with the token in the URL, and removes it from the URL. Without a token, uses the stored pass. */
 export const logIn = async () => {
-  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  const token = tokenInUrl();
   let loginFailure;
   if (token) {
     history.replaceState(null, "", location.pathname);

@@ -1,12 +1,13 @@
-/* The backups page: how recent the backups are, and the moments to which the game can return. */
+/* The backups page: how recent the backups are, their files, and the moments to which the game can return. */
 
 import { Answer } from "./answer.js";
 import { live, notify } from "./cells.js";
+import { Job } from "./changes.js";
 import { Subscribe, html, Message } from "./html.js";
+import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
-import { age, count, formatTime } from "./words.js";
+import { age, count, formatTime, size } from "./words.js";
 
-const POLL_MS = 30_000;
 const SHOWN_ROWS = 10;
 const NOTABLE_GAP_S = 60;
 const MOMENT_NOUNS = { step: "step", hour: "hourly moment", full: "full backup" };
@@ -56,8 +57,15 @@ const NewestFirst = ({ title, head, rows }) => {
     </section>`;
 };
 
-const RestorePoints = ({ points: { periods, marks, needs_cluster_id: needsId } }) => {
-  if (!periods.length) {
+const quoted = (path) => (/^[\w/.:@+-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`);
+
+const fileRow = ({ file, time, bytes, operator }) => ({
+  key: file,
+  cells: [localTime(time), operator, size(bytes), html`<${Command} text=${`cs-cluster restore --from ${quoted(file)}`} />`],
+});
+
+const RestorePoints = ({ points: { files, periods, marks, needs_cluster_id: needsId } }) => {
+  if (!periods.length && !files.length) {
     return html`<p class="empty"><${Message} text=${"No backups yet. A running game writes them, except under `dev`."} /></p>`;
   }
   const command = (row, option) => {
@@ -77,13 +85,23 @@ const RestorePoints = ({ points: { periods, marks, needs_cluster_id: needsId } }
     ],
   });
   return html`
+    <${NewestFirst} title="Files" head=${["time", "by", ["size", "number"], "to return to it"]} rows=${files.map(fileRow).reverse()} />
     <${NewestFirst} title="Marks" head=${["change", "time", "to return to just before it"]} rows=${marks.map(markRow)} />
     <${NewestFirst} title="Moments" head=${["kept", "from", "to", "to return to the last one"]} rows=${periods.map(periodRow)} />
     <p class="hint">Times are in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.</p>
     <p class="hint">Run a command on the server, or add <code>USER@HOST</code> after <code>restore</code>. It asks first.</p>`;
 };
 
+const BACK_UP = {
+  title: "Back up the game data?", button: "Start backup", text: "The cluster stays online during the backup.",
+  fields: [{ name: "file", title: "File", hint: "An absolute path on the machine that runs the console. "
+    + "An earlier backup in that file is replaced; a directory gets a new file." }],
+};
+
 export const Backups = () => html`
   <h1 tabindex="-1">Backups</h1>
-  <${Subscribe} cell=${live}>${({ status }) => status?.backups && html`<${Ages} ages=${status.backups} />`}<//>
-  <${Answer} operation="backup.list" with=${{}} every=${POLL_MS}>${(points) => html`<${RestorePoints} points=${points} />`}<//>`;
+  <p class="buttons"><${ActionButton} operation="backup" ask=${BACK_UP} done=${() => "Backup started."}>Back up…<//></p>
+  <${Subscribe} cell=${live}>${({ status, jobs }) => html`
+    ${jobs.filter(({ operation }) => operation === "backup").slice(-1).map((job) => html`<${Job} job=${job} />`)}
+    ${status?.backups && html`<${Ages} ages=${status.backups} />`}`}<//>
+  <${Answer} operation="backup.list" isPolled>${(points) => html`<${RestorePoints} points=${points} />`}<//>`;

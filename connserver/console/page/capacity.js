@@ -6,7 +6,6 @@ import { Subscribe, html } from "./html.js";
 import { Table } from "./table.js";
 import { count, duration, number, size } from "./words.js";
 
-const POLL_MS = 5000;
 const BUSY_SHARE = 0.7;
 const WARNING_SHARE = 0.75;
 const CRITICAL_SHARE = 0.9;
@@ -97,7 +96,7 @@ const methodRows = (methods) => {
 export const Capacity = () => html`
   <h1 tabindex="-1">Capacity</h1>
   <${Subscribe} cell=${live}>${({ status }) => status && html`<${Load} status=${status} />`}<//>
-  <${Answer} operation="resources" every=${POLL_MS}>${({ nodes, workers }) => html`
+  <${Answer} operation="resources" isPolled>${({ nodes, workers }) => html`
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>
       <${Table} caption="Memory, disk and WAL usage per node" head=${["node", "memory", "disk", "WAL"]} rows=${nodes.map(nodeRow)} />
@@ -111,7 +110,7 @@ export const Capacity = () => html`
   <section aria-labelledby="methods">
     <h2 id="methods">Time per method</h2>
     <p>Time spent in plugin methods since each worker started. A group runs one method at a time, so a slow one delays the rest.</p>
-    <${Answer} operation="method.list" every=${POLL_MS}>${({ methods }) => (methods.length
+    <${Answer} operation="method.list" isPolled>${({ methods }) => (methods.length
       ? html`<${Table} caption="Methods by total time" rows=${methodRows(methods)}
           head=${["method", "total time", ["calls", "number"], ["mean", "number"], ["p99", "number"]]} />`
       : html`<p class="empty">No method has run yet.</p>`)}<//>

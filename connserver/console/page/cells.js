@@ -1,7 +1,9 @@
-/* Shared observable state: the cluster's status, the route, the open dialog and the latest notice. */
+/* Shared observable state: the cluster's status, the route, display names, the open dialog and the notices. */
 
 import { read, to } from "./address.js";
 import { INITIAL_STATE } from "./live.js";
+
+const NOTICE_MS = 10_000;
 
 /** A value that views can subscribe to. */
 export class Cell {
@@ -23,11 +25,20 @@ export class Cell {
 
 export const live = new Cell(INITIAL_STATE);
 export const address = new Cell({ path: [], query: {} });
+export const names = new Cell(new Map());
+/** The ActionButton whose dialog is open. */
 export const question = new Cell(null);
-export const notice = new Cell(null);
+export const notices = new Cell([]);
 
-/** Shows a notice. `link` is an optional [text, URL] for a next step. */
-export const notify = (text, { tone = "good", link = null } = {}) => notice.set({ text, tone, link });
+export const dismiss = (notice) => notices.set(notices.value.filter((other) => other !== notice));
+
+/** Shows a notice. One with a `link`, which is [text, URL] for a next step, stays until the operator closes it. Any
+ * other gives way to the next notice, and disappears after a while unless it is an error. */
+export const notify = (text, { tone = "good", link = null } = {}) => {
+  const notice = { text, tone, link };
+  notices.set([...notices.value.filter((other) => other.link), notice]);
+  if (tone === "good" && !link) setTimeout(dismiss, NOTICE_MS, notice);
+};
 
 /** Keeps `address` in sync with the browser's URL. */
 export const watchAddress = () => {

@@ -4,22 +4,21 @@ import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { live } from "./cells.js";
 import { stringify } from "./exact.js";
-import { Subscribe, html, Message } from "./html.js";
+import { Subscribe, html, Message, Time } from "./html.js";
 import { inProgress } from "./progress.js";
 import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
-import { ago, formatTime } from "./words.js";
+import { ago } from "./words.js";
 
 const MAX_ENTRIES = 50;
-const POLL_MS = 5000;
-const STATES = { running: "running", done: "done", failed: "failed" };
 
-const Job = ({ job: { operation, operator, state, since, lines, progress, error } }) => html`
+export const Job = ({ job: { operation, operator, state, since, lines, progress, result, error } }) => html`
   <article class="card">
-    <h3>${operation} <span class=${{ done: "on", failed: "bad" }[state] ?? "off"}>${STATES[state]}</span></h3>
+    <h3>${operation} <span class=${{ done: "on", failed: "bad" }[state] ?? "off"}>${state}</span></h3>
     <p class="hint">${operator}, ${ago(since)}</p>
     ${error && html`<p class="bad"><${Message} text=${error} /></p>`}
     ${state === "running" && progress?.text && html`<p>${progress.text}</p>`}
+    ${result?.file && html`<p>Written to <code>${result.file}</code></p>`}
     ${lines.length > 0 && html`<pre>${lines.join("\n")}</pre>`}
     ${operation === "drill" && html`<p><a href="#/drill">View the charts</a></p>`}
   </article>`;
@@ -33,37 +32,25 @@ const CurrentChanges = ({ changes, jobs }) => html`
     <div class="cards">${[...jobs].reverse().map((job) => html`<${Job} key=${job.id} job=${job} />`)}</div>
   </section>`;
 
-const Buttons = () => {
-  const backup = {
-    title: "Back up the game data?", button: "Start backup", text: "The cluster stays online during the backup.",
-    fields: [{ name: "file", title: "File", hint: "An absolute path on the machine that runs the console. "
-      + "An earlier backup in that file is replaced; a directory gets a new file." }],
-  };
-  const balance = {
-    title: "Rebalance the groups?", button: "Rebalance",
-    text: "A failover can leave one node with more primaries than the others. This moves them back without data loss.",
-  };
-  return html`
-    <p class="buttons">
-      <${ActionButton} operation="backup" ask=${backup} done=${() => "Backup started."}>Back up…<//>
-      <${ActionButton} operation="balance" ask=${balance} done=${() => "Rebalancing started."}>Rebalance groups…<//>
-    </p>`;
+const BALANCE = {
+  title: "Rebalance the groups?", button: "Rebalance",
+  text: "A failover can leave one node with more primaries than the others. This moves them back without data loss.",
 };
 
 const rowOf = ({ time, operator, operation, arguments: args, error }, index) => ({
   key: `${time} ${index}`,
   tone: error ? "bad" : "",
-  cells: [operation, html`<code>${stringify(args)}</code>${error && html`<small> ${error}</small>`}`, operator, formatTime(time)],
+  cells: [operation, html`<code>${stringify(args)}</code>${error && html`<small> ${error}</small>`}`, operator, html`<${Time} at=${time} />`],
 });
 
 export const Progress = () => html`
   <h1 tabindex="-1">Changes</h1>
-  <${Buttons} />
+  <p class="buttons"><${ActionButton} operation="balance" ask=${BALANCE} done=${() => "Rebalancing started."}>Rebalance groups…<//></p>
   <${Subscribe} cell=${live}>${({ status, jobs }) => status && html`<${CurrentChanges} changes=${inProgress(status)} jobs=${jobs} />`}<//>
   ${may("operator.history") && html`
     <section aria-labelledby="operators">
       <h2 id="operators">Audit log</h2>
-      <${Answer} operation="operator.history" with=${{ limit: MAX_ENTRIES }} every=${POLL_MS}>${({ operations }) => (operations.length
-        ? html`<${Table} caption="Operations, newest first" head=${["operation", "arguments", "operator", "time"]} rows=${operations.map(rowOf)} />`
+      <${Answer} operation="operator.history" with=${{ limit: MAX_ENTRIES }} isPolled>${({ operations }) => (operations.length
+        ? html`<${Table} caption="Operations, newest first" head=${["operation", ["arguments", "prose"], "operator", "time"]} rows=${operations.map(rowOf)} />`
         : html`<p class="empty">No operator actions yet.</p>`)}<//>
     </section>`}`;

@@ -63,7 +63,7 @@ const Result = ({ result: { acked, lost, duplicated, pause_ms: pause, examples =
 
 const DrillRun = ({ job: { state, progress, result, error, lines } }) => html`
   <section aria-labelledby="course">
-    <h2 id="course">${progress?.killed?.length ? `Killed ${listed(progress.killed)}` : state === "running" ? "Starting the load" : "Drill result"}</h2>
+    <h2 id="course">${progress?.killed_ms ? `Killed ${listed(progress.killed)}` : state === "running" ? "Starting the load" : "Drill result"}</h2>
     <div role="status">
       ${result && html`<${Result} result=${result} />`}
       ${error && html`<p class="outcome bad"><${Message} text=${error} /></p>`}
@@ -98,7 +98,7 @@ export class Drill extends Component {
         const groups = state.status?.groups ?? [], node = groups.find(({ id }) => id === group)?.primary ?? "";
         const job = state.jobs.filter(({ operation }) => operation === "drill").at(-1);
         const ask = {
-          title: `Kill ${VICTIMS[kill][0]} on ${node}?`,
+          title: `Kill ${VICTIMS[kill][0]} on the primary node of group ${group}, now ${node}?`,
           text: "Real players on that node will also see a short pause. No acknowledged operation is lost.",
           button: `Kill ${VICTIMS[kill][0]}`,
         };

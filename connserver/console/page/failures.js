@@ -4,17 +4,15 @@ import { to } from "./address.js";
 import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { live } from "./cells.js";
-import { Subscribe, html, Message } from "./html.js";
+import { Subscribe, html, Message, Time } from "./html.js";
 import { Listing } from "./listing.js";
+import { PlayerLink } from "./names.js";
 import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
-import { listed, formatTime } from "./words.js";
+import { listed } from "./words.js";
 
 const MAX_INCIDENTS = 100;
 const MAX_ROWS = 200;
-const POLL_MS = 5000;
-
-const Time = ({ at }) => html`<time datetime=${at} title=${at}>${formatTime(at)}</time>`;
 
 const ActiveAlerts = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="present">
@@ -44,7 +42,7 @@ const shown = (calls) => {
   return ranked.sort((a, b) => a.rank - b.rank).slice(0, MAX_ROWS).map(({ call }) => call);
 };
 
-const parkedRow = (parked, refresh) => {
+const parkedRow = (parked) => {
   const { call, kind, job, job_id, method, then, arguments: given, object, object_name, user, incident, reason } = parked;
   const handler = (method || then) + (given ? `(${given})` : "");
   const retried = parked.borrows || kind === "deletion" ? "The call is queued." : "The call succeeded.";
@@ -52,32 +50,32 @@ const parkedRow = (parked, refresh) => {
   return {
     key: call,
     cells: [
-      job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, user || "server", parked.waiting || "",
+      job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, html`<${PlayerLink} user=${user} />`, parked.waiting || "",
       incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
       html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
-        done=${() => (job ? "The job is queued." : retried)} then=${refresh}>Retry<//>
+        done=${() => (job ? "The job is queued." : retried)}>Retry<//>
         ${(job || method) && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
-          done=${() => `The ${job ? "job" : "call"} was abandoned.`} then=${refresh}>Abandon…<//>`}`,
+          done=${() => `The ${job ? "job" : "call"} was abandoned.`}>Abandon…<//>`}`,
     ],
   };
 };
 
-const Parked = ({ calls, refresh }) => calls.length > 0 && html`
+const Parked = ({ calls }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
     <p>These timers, calls, hooks and jobs have failed. Fix the cause first. Except for jobs, they run again when you deploy new code.</p>
-    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "waiting behind it", "error", ""]} rows=${shown(calls).map((parked) => parkedRow(parked, refresh))} />
+    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "waiting behind it", ["error", "prose"], ""]} rows=${shown(calls).map(parkedRow)} />
     <${More} calls=${calls} />
   </section>`;
 
 const REMOVE = { title: "Remove this entry?", text: "Nothing else says what the player is owed.", button: "Remove" };
 
-const discardedRow = ({ call, method, arguments: given, object, object_name, user, discarded }, refresh) => ({
+const discardedRow = ({ call, method, arguments: given, object, object_name, user, discarded }) => ({
   key: call,
   cells: [
-    `${method}(${given})`, object_name || object, user || "server", discarded,
+    `${method}(${given})`, object_name || object, html`<${PlayerLink} user=${user} />`, discarded,
     html`<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Remove ${method} for ${user || "server"}`} ask=${REMOVE}
-      done=${() => "The entry was removed."} then=${refresh}>Remove…<//>`,
+      done=${() => "The entry was removed."}>Remove…<//>`,
   ],
 });
 
@@ -86,29 +84,29 @@ const Omitted = ({ calls }) => {
   return count > 0 && html`<p>Earlier losses for which the list has no room: ${count}.</p>`;
 };
 
-const Discarded = ({ calls, refresh }) => calls.length > 0 && html`
+const Discarded = ({ calls }) => calls.length > 0 && html`
   <section aria-labelledby="discarded">
     <h2 id="discarded">Discarded work</h2>
     <p>This work has failed or was refused, and can no longer run. Compensate the players, and then remove it.</p>
-    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${shown(calls).map((each) => discardedRow(each, refresh))} />
+    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${shown(calls).map(discardedRow)} />
     <${More} calls=${calls} /><${Omitted} calls=${calls} />
   </section>`;
 
 const CANCELLED = "The game receives the error code “cancelled”. Running jobs are not affected.";
 
-const waitingRow = ({ call, job, job_id, user, state }, refresh) => {
+const waitingRow = ({ call, job, job_id, user, state }) => {
   const one = { title: "Abandon this job?", text: CANCELLED, button: "Abandon" };
   const all = {
     title: `Abandon all waiting jobs of ${job}?`, text: CANCELLED, button: "Abandon all",
-    fields: [{ name: "user", title: "User", value: user, hint: "Leave this empty for the jobs of all users." }],
+    fields: [{ name: "user", title: "User", value: user, isOptional: true, hint: "Leave this empty for the jobs of all users." }],
   };
   return {
     key: call,
     cells: [
-      html`${job}<br /><code>${job_id}</code>`, user || "server", state,
+      html`${job}<br /><code>${job_id}</code>`, html`<${PlayerLink} user=${user} />`, state,
       state !== "running" && html`
         <${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${job} for ${user || "server"}`} ask=${one}
-          done=${() => "The job was abandoned."} then=${refresh}>Abandon…<//>${" "}
+          done=${() => "The job was abandoned."}>Abandon…<//>${" "}
         <${ActionButton} operation="call.abandon_waiting" with=${{ job }} label=${`Abandon all jobs of ${job}`} ask=${all}
           done=${() => ["The jobs are being abandoned.", ["View progress", to(["changes"])]]}>Abandon all…<//>`,
     ],
@@ -128,15 +126,15 @@ export const Failures = () => html`
   <${Subscribe} cell=${live}>${({ status }) => html`
     <${ActiveAlerts} alerts=${(status?.alerts ?? []).filter(({ about }) => about.startsWith("plugin:"))} />`}<//>
   ${may("call.list") && html`
-    <${Answer} operation="call.list" every=${POLL_MS}>${({ calls, discarded = [] }, refresh) => html`
-      <${Parked} calls=${calls} refresh=${refresh} /><${Discarded} calls=${discarded} refresh=${refresh} />`}<//>`}
+    <${Answer} operation="call.list" isPolled>${({ calls, discarded = [] }) => html`
+      <${Parked} calls=${calls} /><${Discarded} calls=${discarded} />`}<//>`}
   <section aria-labelledby="incidents">
     <h2 id="incidents">Incidents</h2>
-    <${Answer} operation="incident.list" with=${{ limit: MAX_INCIDENTS }} every=${POLL_MS}>${({ incidents, missing = [] }) => html`
+    <${Answer} operation="incident.list" with=${{ limit: MAX_INCIDENTS }} isPolled>${({ incidents, missing = [] }) => html`
       ${missing.length > 0 && html`
         <ul class="alerts">${missing.map((reason) => html`<li key=${reason}>This list is incomplete: <${Message} text=${reason} /></li>`)}</ul>`}
       ${incidents.length
-        ? html`<${Table} caption="Incidents, newest first" head=${["error", "time", "process"]} rows=${incidents.map(rowOf)} />`
+        ? html`<${Table} caption="Incidents, newest first" head=${[["error", "prose"], "time", "process"]} rows=${incidents.map(rowOf)} />`
         : html`<p class="empty">No incidents.</p>`}`}<//>
   </section>
   ${may("call.list_waiting") && html`
@@ -164,7 +162,7 @@ const Release = ({ incident }) => {
 export const Incident = ({ name }) => html`
   <p class="back"><a href="#/failures">Failures</a></p>
   <h1 tabindex="-1">Incident ${name}</h1>
-  <${Answer} operation="logs.incident" with=${{ incident: name }}>${({ what, time, process, traceback }) => html`
+  <${Answer} operation="logs.incident" with=${{ incident: name }} isPolled>${({ what, time, process, traceback }) => html`
     <p class="lead"><${Message} text=${what} /></p>
     <p class="facts"><${Time} at=${time} /><span>${process}</span></p>
     <${Release} incident=${name} />

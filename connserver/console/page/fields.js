@@ -2,6 +2,7 @@
 
 import { stringify, parse } from "./exact.js";
 import { html } from "./html.js";
+import { nameOf } from "./names.js";
 import { ActionButton } from "./question.js";
 import { count, excerpt } from "./words.js";
 
@@ -9,8 +10,8 @@ const MAX_LINE_CHARS = 80;
 const MAX_INLINE_CHARS = 200;
 const PREVIEW_ENTRIES = 4;
 
-/** Returns an object's display name: "player ann", or its kind and id if it has no name. */
-export const titleOf = ({ kind, name, oid }) => `${kind} ${name || oid}`;
+/** Returns an object's title: "player ann", or its kind and id if it has no name. */
+export const titleOf = ({ kind, name, oid }) => `${kind} ${name ? nameOf(name) : oid}`;
 
 /** Parses the input for a field: verbatim if the current value is a string, otherwise as JSON. */
 export const readValue = (typed, current) => {
@@ -53,26 +54,25 @@ export const Value = ({ value }) => {
     : html`<code>${text}</code>`;
 };
 
-const EditButton = ({ object, name, value, refresh }) => {
-  const isText = typeof value === "string";
+const EditButton = ({ object, name, value }) => {
+  const isText = typeof value === "string", text = isText ? value : formatJson(value);
   const ask = {
     title: `Edit ${name} of ${titleOf(object)}`,
     text: "The new value takes effect immediately.",
     button: `Save ${name}`,
     fields: [{
-      name: "value", title: name, kind: isText && value.length < MAX_INLINE_CHARS ? "text" : "long",
-      value: isText ? value : formatJson(value), hint: isText ? "" : "JSON, of the same type as the current value.",
+      name: "value", title: name, kind: text.length < MAX_INLINE_CHARS && !text.includes("\n") ? "text" : "long",
+      value: text, isOptional: isText, hint: isText ? "" : "JSON, of the same type as the current value.",
     }],
     read: (typed) => ({ fields: { [name]: readValue(typed.value, value) } }),
   };
   return html`
-    <${ActionButton} operation="object.put" with=${{ oid: object.oid, kind: object.kind }} variant="quiet" label=${`Edit ${name}`} ask=${ask}
-      done=${() => `Updated ${name} of ${titleOf(object)}.`} then=${refresh}>Edit<//>`;
+    <${ActionButton} operation="object.put" with=${{ oid: object.oid, kind: object.kind, based_on: { [name]: value } }}
+      variant="quiet" label=${`Edit ${name}`} ask=${ask} done=${() => `Updated ${name} of ${titleOf(object)}.`}>Edit<//>`;
 };
 
-/** The fields of an object. `refresh` reloads it after an edit; without `refresh` the fields are read-only. Sensitive
- * fields arrive masked, so they cannot be edited. */
-export const Fields = ({ object, refresh }) => {
+/** The fields of an object. Sensitive fields arrive masked, so they cannot be edited. */
+export const Fields = ({ object, isEditable }) => {
   const fields = Object.entries(object.fields ?? {});
   if (!fields.length) return html`<p class="empty">This object has no fields.</p>`;
   return html`
@@ -81,7 +81,7 @@ export const Fields = ({ object, refresh }) => {
         <div key=${name}>
           <dt>${name}</dt>
           <dd><${Value} value=${value} /></dd>
-          ${refresh && !object.sensitive?.includes(name) && html`<${EditButton} object=${object} name=${name} value=${value} refresh=${refresh} />`}
+          ${isEditable && !object.sensitive?.includes(name) && html`<${EditButton} object=${object} name=${name} value=${value} />`}
         </div>`)}
     </dl>`;
 };

@@ -5,7 +5,8 @@ import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { stringify } from "./exact.js";
 import { Fields, titleOf } from "./fields.js";
-import { Component, html } from "./html.js";
+import { Component, html, Time } from "./html.js";
+import { PlayerLink } from "./names.js";
 import { Table } from "./table.js";
 import { count, formatTime } from "./words.js";
 
@@ -24,8 +25,8 @@ const undoLink = (change) =>
 const rowOf = (change, control) => ({
   key: `${change.action} ${change.oid} ${change.at}`,
   cells: [
-    html`<time datetime=${change.at} title=${change.at}>${formatTime(change.at)}</time>`,
-    change.by ? html`<a href=${to(["players", change.by])}>${change.by}</a>` : "server",
+    html`<${Time} at=${change.at} />`,
+    change.is_operator ? `${change.by} (staff)` : html`<${PlayerLink} user=${change.by} />`,
     change.called,
     html`<a href=${to(["objects", change.oid])}>${titleOf(change)}</a>`,
     html`<${ChangeDetails} change=${change} />`,
@@ -36,7 +37,7 @@ const rowOf = (change, control) => ({
 /** A table of changes. `control(change)` renders an optional last column. */
 export const Changes = ({ changes, caption, control = null }) => html`
   <${Table} caption=${caption} rows=${changes.map((change) => rowOf(change, control))}
-    head=${["time", "user", "method", "object", "change", ...(control ? [""] : [])]} />`;
+    head=${["time", "user", "method", "object", ["change", "prose"], ...(control ? [""] : [])]} />`;
 
 /** The latest changes of an object or a player, and its state at an earlier time. `operation` and `with` select it. */
 export class History extends Component {

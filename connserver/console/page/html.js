@@ -4,7 +4,7 @@
 import htm from "./libraries/htm.mjs";
 import { Component, h, render } from "./libraries/preact.mjs";
 import { pageForCommand } from "./address.js";
-import { parts, visible } from "./words.js";
+import { formatTime, parts, visible } from "./words.js";
 
 export { Component, render };
 
@@ -26,6 +26,8 @@ export const Message = ({ text }) => parts(text).map(([part, isCode]) => {
   const page = pageForCommand(part);
   return page ? html`<a href=${page}><code>${part}</code></a>` : html`<code>${part}</code>`;
 });
+
+export const Time = ({ at }) => html`<time datetime=${at} title=${at}>${formatTime(at)}</time>`;
 
 /** An error message, with a retry button if `refresh` is given. */
 export const ErrorMessage = ({ text, refresh }) => html`

@@ -1,6 +1,6 @@
 /* The page's model of the running cluster, which main.js updates with each result of `live`. No side effects. `traffic`
  * has the recent rates of each gateway and group, for sparklines. `events` is newest first. `primaries` has each
- * group's last known primary, even while the group has none. */
+ * group's last known primary, even while the group has none. `revision` changes with the game data. */
 
 import { count, listed } from "./words.js";
 
@@ -13,7 +13,7 @@ const NODE_STATE_TEXT = {
   refused: "was rejected by the other nodes", unreachable: "is unreachable",
 };
 
-export const INITIAL_STATE = { status: null, jobs: [], problem: "", traffic: {}, events: [], primaries: {} };
+export const INITIAL_STATE = { status: null, jobs: [], problem: null, updatedAt: Date.now(), traffic: {}, events: [], primaries: {} };
 
 const byName = (rows, name) => Object.fromEntries(rows.map((row) => [row[name], row]));
 
@@ -38,12 +38,14 @@ export const describeChanges = (before, after) => {
   const nodes = byName(before.nodes, "name"), processes = byName(before.processes, "name");
   const gateways = byName(before.gateways, "endpoint"), currentGateways = byName(after.gateways, "endpoint");
   const changed = after.nodes.filter(({ name, state }) => nodes[name] && nodes[name].state !== state);
-  const restarted = after.processes.filter(({ name, restarts }) => restarts > (processes[name]?.restarts ?? restarts));
+  const withMore = (key) => after.processes.filter((row) => row[key] > processes[row.name]?.[key]).map(({ name }) => name);
+  const crashed = withMore("crashes"), restarted = withMore("restarts").filter((name) => !crashed.includes(name));
   const stopped = Object.keys(gateways).filter((endpoint) => !currentGateways[endpoint]);
   const started = Object.keys(currentGateways).filter((endpoint) => !gateways[endpoint]);
   return [
     ...changed.map(({ name, state }) => `Node ${name} ${NODE_STATE_TEXT[state] ?? `is ${state}`}`),
-    ...(restarted.length ? [`${listed(restarted.map(({ name }) => name))} restarted after a crash`] : []),
+    ...(crashed.length ? [`${listed(crashed)} restarted after a crash`] : []),
+    ...(restarted.length ? [`${listed(restarted)} restarted`] : []),
     ...(stopped.length ? [`${count(stopped.length, "gateway")} stopped: ${listed(stopped)}`] : []),
     ...(started.length ? [`${count(started.length, "gateway")} started: ${listed(started)}`] : []),
   ];
@@ -56,7 +58,9 @@ export const applyUpdate = (state, { status, jobs }, now) => {
   return {
     status,
     jobs,
-    problem: "",
+    problem: null,
+    updatedAt: now,
+    revision: status.groups.map(({ commit, archived, players_online: players }) => `${commit} ${archived} ${players}`).join(),
     primaries,
     traffic: samples(state.traffic, {
       ...Object.fromEntries(status.gateways.map((row) => [row.endpoint, row.messages_per_s ?? 0])),
@@ -66,5 +70,11 @@ export const applyUpdate = (state, { status, jobs }, now) => {
   };
 };
 
-/** Returns the state after a failed `live` call, which keeps the last status. */
+/** Returns the state after a failed `live` call, which keeps the last status. `problem` is a Failure. */
 export const applyFailure = (state, problem) => ({ ...state, problem });
+
+/** Returns a sentence about the players online, or "" while a group does not report them. */
+export const describeOnline = ({ groups }) => {
+  if (!groups.every(({ players_online: players }) => Number.isInteger(players))) return "";
+  return `${count(groups.reduce((sum, group) => sum + group.players_online, 0), "player is", "players are")} online.`;
+};

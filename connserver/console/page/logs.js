@@ -3,12 +3,10 @@
 import { Answer } from "./answer.js";
 import { live, setQuery } from "./cells.js";
 import { stringify } from "./exact.js";
-import { Subscribe, html } from "./html.js";
+import { Subscribe, html, Time } from "./html.js";
 import { Table } from "./table.js";
-import { formatTime } from "./words.js";
 
 const LINES = 200;
-const POLL_MS = 2000;
 const COMMON_FIELDS = new Set(["time", "level", "process", "node", "event", "message"]);
 
 const formatFields = (line) => Object.entries(line).filter(([name]) => !COMMON_FIELDS.has(name))
@@ -17,7 +15,7 @@ const formatFields = (line) => Object.entries(line).filter(([name]) => !COMMON_F
 const rowOf = (line, index) => ({
   key: `${line.time} ${line.process} ${index}`,
   tone: line.level === "error" ? "bad" : line.level === "warning" ? "warn" : "",
-  cells: [line.event ?? line.message ?? "", formatFields(line), line.process, line.time ? formatTime(line.time) : ""],
+  cells: [line.event ?? line.message ?? "", formatFields(line), line.process, line.time && html`<${Time} at=${line.time} />`],
 });
 
 export const Logs = ({ query: { process = "" } }) => html`
@@ -30,5 +28,5 @@ export const Logs = ({ query: { process = "" } }) => html`
         ${(status?.processes ?? []).map(({ name }) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
     </label>`}<//>
-  <${Answer} key=${process} operation="logs" with=${{ lines: LINES, ...(process ? { process } : {}) }} every=${POLL_MS}>${({ lines }) => html`
-    <${Table} caption="Log lines, newest first" head=${["event", "", "process", "time"]} rows=${[...lines].reverse().map(rowOf)} />`}<//>`;
+  <${Answer} key=${process} operation="logs" with=${{ lines: LINES, ...(process ? { process } : {}) }} isPolled>${({ lines }) => html`
+    <${Table} caption="Log lines, newest first" head=${["event", ["", "prose"], "process", "time"]} rows=${[...lines].reverse().map(rowOf)} />`}<//>`;

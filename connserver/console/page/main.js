@@ -1,13 +1,14 @@
 /* The entry point: logs in, polls the cluster's state once a second, and renders the page for the current route. */
 
-import { call, logIn, may, session } from "./api.js";
+import { Freshness } from "./answer.js";
+import { call, logIn, may, session, tokenInUrl } from "./api.js";
 import { Backups } from "./backups.js";
-import { address, watchAddress, live, question } from "./cells.js";
+import { address, watchAddress, dismiss, live, names, notices, question } from "./cells.js";
 import { Capacity } from "./capacity.js";
 import { Progress } from "./changes.js";
 import { Drill } from "./drill.js";
 import { Failures, Incident } from "./failures.js";
-import { Component, Subscribe, html, ErrorMessage, render } from "./html.js";
+import { Component, Subscribe, html, ErrorMessage, Message, render } from "./html.js";
 import { Ledger } from "./ledger.js";
 import { applyUpdate, applyFailure } from "./live.js";
 import { Logs } from "./logs.js";
@@ -16,7 +17,7 @@ import { Reports } from "./moderation.js";
 import { Overview } from "./overview.js";
 import { Player, Players } from "./players.js";
 import { Plugins } from "./plugins.js";
-import { Notice, ConfirmDialog } from "./question.js";
+import { ConfirmDialog } from "./question.js";
 import { Room, Rooms } from "./rooms.js";
 import { Sql } from "./sql.js";
 import { Undo } from "./undo.js";
@@ -62,8 +63,7 @@ const watch = async () => {
         live.set(applyUpdate(live.value, await call("live", {}, AbortSignal.timeout(REQUEST_TIMEOUT_MS)), Date.now()));
       } catch (failure) {
         if (failure.code === "login") return;
-        const timedOut = failure.name === "TimeoutError";
-        live.set(applyFailure(live.value, timedOut ? `No response for ${REQUEST_TIMEOUT_MS / 1000} seconds.` : failure.message));
+        live.set(applyFailure(live.value, failure));
       }
     }
     await new Promise((resolve) => { setTimeout(resolve, POLL_MS); });
@@ -84,6 +84,10 @@ const Menu = ({ present }) => html`
   </nav>`;
 
 const NotFound = () => html`<h1 tabindex="-1">Page not found</h1><p><a href="#/">Go to the overview</a></p>`;
+
+const NotAllowed = ({ title }) => html`
+  <h1 tabindex="-1">${title}</h1>
+  <p><${Message} text=${`The role ${session.role} may not use this page. \`cs-cluster console --role operator\` prints a URL that may.`} /></p>`;
 
 class Page extends Component {
   state = { isMenuOpen: false };
@@ -106,7 +110,8 @@ class Page extends Component {
 
   render({ path: [name = "", itemName], query }, { isMenuOpen }) {
     const page = Object.hasOwn(PAGES, name) ? PAGES[name] : Object.hasOwn(HIDDEN, name) ? HIDDEN[name] : null;
-    const View = page && isAllowed(page) ? (itemName === undefined ? page[1] : page[2]) : null;
+    const view = page?.[itemName === undefined ? 1 : 2];
+    const View = !view ? NotFound : isAllowed(page) ? view : NotAllowed;
     const skip = (event) => {
       event.preventDefault();
       document.querySelector("main").focus();
@@ -117,13 +122,14 @@ class Page extends Component {
         <a class="brand" href="#/"><img src="icon.svg" alt="" width="28" height="28" /> ${session.cluster}</a>
         <button type="button" class="menu" aria-expanded=${isMenuOpen ? "true" : "false"} aria-controls="menu"
           onClick=${() => this.setState({ isMenuOpen: !isMenuOpen })}>Menu</button>
-        <div id="menu">
+        <div id="menu" onClick=${() => this.setState({ isMenuOpen: false })}>
           <${Menu} present=${name} />
           <p class="who">${session.operator}<small>${session.role}</small></p>
         </div>
       </header>
       <main id="main" tabindex="-1">
-        ${View ? html`<${View} key=${`${name}/${itemName}`} name=${itemName} query=${query} />` : html`<${NotFound} />`}
+        <${Subscribe} cell=${live}>${(state) => html`<${Freshness} ...${state} />`}<//>
+        <${View} key=${`${name}/${itemName}`} title=${page?.[0]} name=${itemName} query=${query} />
       </main>`;
   }
 }
@@ -136,10 +142,20 @@ const focusSearch = (event) => {
   search.focus();
 };
 
+const Notice = ({ notice }) => html`
+  <p class=${`notice ${notice.tone}`} role=${notice.tone === "bad" ? "alert" : undefined}>
+    <span><${Message} text=${notice.text} /></span>
+    ${notice.link && html`<a href=${notice.link[1]}>${notice.link[0]}</a>`}
+    <button type="button" class="quiet" aria-label="Close this notice" onClick=${() => dismiss(notice)}>×</button>
+  </p>`;
+
 const App = () => html`
-  <${Subscribe} cell=${address}>${({ path, query }) => html`<${Page} path=${path} query=${query} />`}<//>
-  <${Subscribe} cell=${question}>${(open) => open && html`<${ConfirmDialog} ...${open} />`}<//>
-  <${Notice} />`;
+  <${Subscribe} cell=${names}>${() => html`
+    <${Subscribe} cell=${address}>${({ path, query }) => html`<${Page} path=${path} query=${query} />`}<//>`}<//>
+  <${Subscribe} cell=${question}>${(opener) => opener && html`<${ConfirmDialog} key=${opener} opener=${opener} />`}<//>
+  <div class="notice-place" role="status">
+    <${Subscribe} cell=${notices}>${(shown) => shown.map((notice) => html`<${Notice} key=${notice} notice=${notice} />`)}<//>
+  </div>`;
 
 const root = document.getElementById("console");
 let isShown = false;
@@ -152,6 +168,9 @@ const show = (view) => {
 
 const showLoginError = (text) => show(html`
   <main class="alone"><h1>You are not logged in</h1><${ErrorMessage} text=${text} /></main>`);
+
+// A login URL differs only in its fragment, so the browser does not load the page again by itself.
+addEventListener("hashchange", () => tokenInUrl() && location.reload());
 
 try {
   await logIn();

@@ -96,7 +96,7 @@ class GroupRow extends Component {
 const Gateways = ({ rows, traffic }) => html`
   ${rows.slice(0, MAX_GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0, busy_percent: percent }) => html`
     <div class="gateway" key=${endpoint}>
-      <strong>${number(clients)}<span class="unit"> ${clients === 1 ? "client" : "clients"}</span></strong>
+      <strong>${number(clients)}<span class="unit"> ${clients === 1 ? "connection" : "connections"}</span></strong>
       <span>${number(messages)}<span class="unit"> messages/s</span></span>
       <${Busy} percent=${percent} />
       <${Curve} values=${traffic[endpoint] ?? []} />
@@ -118,7 +118,7 @@ export const LiveMap = ({ live: { status, traffic } }) => {
         </tr></thead>
         <tbody>
           <tr class="gateways">
-            <th scope="row">Gateways<small class="units" aria-hidden="true">clients, messages/s</small></th>
+            <th scope="row">Gateways<small class="units" aria-hidden="true">connections, messages/s</small></th>
             ${nodes.map(({ name, state }) => html`
               <td class=${state}><${Gateways} rows=${gateways.filter(({ node }) => node === name)} traffic=${traffic} /></td>`)}
           </tr>

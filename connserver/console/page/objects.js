@@ -7,6 +7,7 @@ import { Fields, readFields, titleOf } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
+import { nameOf } from "./names.js";
 import { ActionButton } from "./question.js";
 import { count, excerpt } from "./words.js";
 
@@ -14,7 +15,7 @@ const ID = /^(?:[0-9a-f]{16}|[\w-]+:.+)$/i;
 
 const rowOf = ({ oid, kind, name, fields }) => ({
   key: oid,
-  cells: [html`<a href=${to(["objects", oid])}>${name || oid}</a>`, kind, html`<code>${excerpt(fields)}</code>`],
+  cells: [html`<a href=${to(["objects", oid])}>${name ? nameOf(name) : oid}</a>`, kind, html`<code>${excerpt(fields)}</code>`],
 });
 
 const Kinds = ({ kind }) => html`
@@ -34,7 +35,7 @@ const Create = () => {
     button: "Create",
     fields: [
       { name: "kind", title: "Kind", hint: "A kind declared by a plugin, such as thing." },
-      { name: "fields", title: "Fields", kind: "long", value: "{}", hint: "A JSON object." },
+      { name: "fields", title: "Fields", kind: "long", value: "{}", isOptional: true, hint: "A JSON object." },
     ],
     read: ({ kind, fields }) => ({ kind: kind.trim(), fields: readFields(fields) }),
   };
@@ -45,7 +46,7 @@ const Create = () => {
 export const Objects = ({ query: { search = "", kind = "" } }) => html`
   <h1 tabindex="-1">Objects</h1>
   <${Listing} operation="object.list" part="objects" what="object" search=${search} with=${kind ? { kind } : {}}
-    filters=${html`<${Kinds} kind=${kind} />`} head=${["name or id", "kind", "fields"]} row=${rowOf}
+    filters=${html`<${Kinds} kind=${kind} />`} head=${["name or id", "kind", ["fields", "prose"]]} row=${rowOf}
     empty="No objects yet." />
   ${ID.test(search) && html`<p><a href=${to(["objects", search])}>Open object ${search}</a></p>`}
   <p class="buttons"><${Create} /></p>`;
@@ -61,31 +62,31 @@ const Delete = ({ object }) => {
   return html`<${ActionButton} operation="object.delete" with=${{ oid: object.oid }} ask=${ask} done=${() => `Deleted ${title}.`} then=${then}>Delete…<//>`;
 };
 
-const Call = ({ object, refresh }) => {
+const Call = ({ object }) => {
   const ask = {
     title: `Call a method on ${titleOf(object)}`,
     text: "Only internal methods can be called. The method may modify this object and others.",
     button: "Call",
     fields: [
       { name: "method", title: "Method", hint: "The full name, such as gems.reward." },
-      { name: "fields", title: "Arguments", kind: "long", value: "{}", hint: "A JSON object." },
+      { name: "fields", title: "Arguments", kind: "long", value: "{}", isOptional: true, hint: "A JSON object." },
     ],
     read: ({ method, fields }) => ({ method: method.trim(), fields: readFields(fields) }),
   };
   const done = (result) => `The method returned ${excerpt(result)}`;
-  return html`<${ActionButton} operation="object.call" with=${{ object: object.oid }} ask=${ask} done=${done} then=${refresh}>Call method…<//>`;
+  return html`<${ActionButton} operation="object.call" with=${{ object: object.oid }} ask=${ask} done=${done}>Call method…<//>`;
 };
 
-const ObjectPage = ({ object, refresh }) => html`
+const ObjectPage = ({ object }) => html`
   <h1 tabindex="-1">${object.name || object.oid}</h1>
   <p class="facts"><span>${object.kind}</span><code>${object.oid}</code>
     ${object.body && html`<span>stored in its zone's partition as <code>${object.body}</code></span>`}</p>
-  <p class="buttons"><${Call} object=${object} refresh=${refresh} /><${Delete} object=${object} /></p>
+  <p class="buttons"><${Call} object=${object} /><${Delete} object=${object} /></p>
   ${object.damaged
     ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that contains it.</p>`
-    : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} refresh=${refresh} /></section>`}
+    : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} isEditable /></section>`}
   <${History} operation="object.history" with=${{ oid: object.oid }} />`;
 
 export const ObjectView = ({ name }) => html`
   <p class="back"><a href="#/objects">Objects</a></p>
-  <${Answer} operation="object.get" with=${{ oid: name }}>${(object, refresh) => html`<${ObjectPage} object=${object} refresh=${refresh} />`}<//>`;
+  <${Answer} operation="object.get" with=${{ oid: name }}>${(object) => html`<${ObjectPage} object=${object} />`}<//>`;

@@ -2,10 +2,11 @@
 
 import { live } from "./cells.js";
 import { Subscribe, html, Message } from "./html.js";
+import { describeOnline } from "./live.js";
 import { LiveMap } from "./map.js";
 import { inProgress } from "./progress.js";
 import { split, verdict } from "./verdict.js";
-import { ago, count, formatTime } from "./words.js";
+import { ago, count, formatTime, number } from "./words.js";
 
 const SHOWN_EVENTS = 6;
 
@@ -19,10 +20,8 @@ const Headline = ({ tone, label, title, text }) => html`
   </header>`;
 
 const Occupancy = ({ limit, players, waiting }) => html`
-  <p class="occupancy">
-    <strong>${players.toLocaleString("en")} of at most ${count(limit, "player")}, ${waiting.toLocaleString("en")} in line.</strong>
-    ${waiting > 0 && " A player who has gone offline keeps a slot until their session expires."}
-  </p>`;
+  ${" "}${number(players)} of ${count(limit, "slot")} taken, ${number(waiting)} in line.
+  ${waiting > 0 && " A player who has gone offline keeps a slot until their session expires."}`;
 
 const OtherAlerts = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="others">
@@ -63,7 +62,11 @@ export const Overview = () => html`
     const summary = verdict(state), { status, jobs, events, problem } = state;
     return html`
       <${Headline} ...${summary} />
-      ${status?.occupancy && html`<${Occupancy} ...${status.occupancy} />`}
+      ${status && !problem && html`
+        <p class="occupancy">
+          <a href="#/players?online=1"><strong>${describeOnline(status)}</strong></a>
+          ${status.occupancy && html`<${Occupancy} ...${status.occupancy} />`}
+        </p>`}
       <${OtherAlerts} alerts=${summary.others} />
       ${status && html`
         <div class=${problem ? "old" : ""}>

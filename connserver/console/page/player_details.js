@@ -3,13 +3,11 @@
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
 import { Changes } from "./history.js";
-import { html } from "./html.js";
+import { html, Time } from "./html.js";
 import { Table } from "./table.js";
-import { excerpt, formatTime } from "./words.js";
+import { excerpt } from "./words.js";
 
 const MAX_PAYMENTS = 50;
-
-const Time = ({ at }) => html`<time datetime=${at} title=${at}>${formatTime(at)}</time>`;
 
 const Section = ({ id, title, head, rows, empty, children }) => html`
   <section aria-labelledby=${id}>

@@ -1,7 +1,7 @@
 /* The plugins page: running versions, reloads with a preview, and rollbacks. */
 
 import { Answer } from "./answer.js";
-import { call, may } from "./api.js";
+import { call } from "./api.js";
 import { html, Message } from "./html.js";
 import { ActionButton } from "./question.js";
 import { count, duration, listed } from "./words.js";
@@ -17,9 +17,8 @@ const consents = [
 export const groupByPlugin = (rows) => {
   const plugins = new Map();
   for (const row of rows.filter(({ name }) => name)) {
-    const plugin = plugins.get(row.name) ?? { name: row.name, folder: row.folder, previous: row.previous, isUniform: true, versions: new Map() };
-    if (row.previous !== plugin.previous) plugin.isUniform = false;
-    plugin.previous ||= row.previous;
+    const plugin = plugins.get(row.name) ?? { name: row.name, folder: row.folder, previous: new Map(), versions: new Map() };
+    plugin.previous.set(row.previous_digest ?? "", row.previous);
     const key = `${row.version} ${row.digest} ${row.state ?? ""}`;
     const version = plugin.versions.get(key) ?? { version: row.version, digest: row.digest, state: row.state ?? "attached", workers: [] };
     version.workers.push(`group ${row.group} on ${row.node}`);
@@ -53,17 +52,24 @@ const nameOf = (item) => (typeof item === "string" ? item : Object.values(item).
 
 const done = (result) => `${describeChange(result)} Took ${duration(result.took_ms)}.`;
 
-const Buttons = ({ plugin: { name, previous, isUniform }, refresh }) => {
+const Buttons = ({ plugin: { name, previous, versions } }) => {
   // During and after a canary, the cluster's record decides which version returns.
-  const target = isUniform ? ` to ${previous}` : "";
+  const [digest, version] = previous.size === 1 ? [...previous][0] : ["", ""];
+  const isAmbiguous = digest && versions.some((running) => running.version === version);
+  const target = version && ` to ${version}${isAmbiguous ? ` (${digest.slice(0, 8)})` : ""}`;
+  const args = (to) => ({ name, based_on: { running: [...new Set(versions.map((running) => running.digest))], target: to } });
+  const check = async () => {
+    const report = await call("plugin.check", { name, complete: false });
+    return { preview: describeChange(report), args: args(report.digest) };
+  };
   const reload = {
     title: `Reload ${name}?`, button: `Reload ${name}`, consents,
     text: "Clients stay connected. If the new version cannot be loaded, the old one keeps running.",
-    prepare: may("plugin.check") ? async () => describeChange(await call("plugin.check", { name, complete: false })) : undefined,
+    prepare: check,
   };
   const rollback = {
     title: `Roll ${name} back${target}?`, button: `Roll back${target}`, consents,
-    text: `This restores the version from before the last reload.${isUniform ? " A second rollback switches forward again." : ""}`,
+    text: `This restores the version from before the last reload.${target ? " A second rollback switches forward again." : ""}`,
   };
   const detach = {
     title: `Detach ${name}?`, button: `Detach ${name}`,
@@ -71,19 +77,20 @@ const Buttons = ({ plugin: { name, previous, isUniform }, refresh }) => {
   };
   return html`
     <p class="buttons">
-      <${ActionButton} operation="plugin.reload" label=${`Reload ${name}…`} with=${{ name }} ask=${reload} done=${done} then=${refresh}>Reload…<//>
-      ${previous && html`<${ActionButton} operation="plugin.rollback" label=${`Roll ${name} back${target}…`} with=${{ name }} ask=${rollback} done=${done} then=${refresh}>Roll back${target}…<//>`}
-      <${ActionButton} operation="plugin.detach" label=${`Detach ${name}…`} with=${{ name }} ask=${detach} done=${() => `Detached ${name}.`} then=${refresh}>Detach…<//>
+      <${ActionButton} operation="plugin.reload" label=${`Reload ${name}…`} ask=${reload} done=${done}>Reload…<//>
+      ${[...previous.values()].some(Boolean) && html`
+        <${ActionButton} operation="plugin.rollback" label=${`Roll ${name} back${target}…`} with=${args(digest)} ask=${rollback} done=${done}>Roll back${target}…<//>`}
+      <${ActionButton} operation="plugin.detach" label=${`Detach ${name}…`} with=${args("")} ask=${detach} done=${() => `Detached ${name}.`}>Detach…<//>
     </p>`;
 };
 
-const Attach = ({ refresh }) => {
+const Attach = () => {
   const ask = {
     title: "Attach a plugin", button: "Attach", consents,
     text: "Every node validates the plugin first. If any node rejects it, nothing changes.",
     fields: [{ name: "path", title: "Directory", hint: "A path on the machine that runs the console." }],
   };
-  return html`<p class="buttons"><${ActionButton} operation="plugin.attach" ask=${ask} done=${done} then=${refresh}>Attach plugin…<//></p>`;
+  return html`<p class="buttons"><${ActionButton} operation="plugin.attach" ask=${ask} done=${done}>Attach plugin…<//></p>`;
 };
 
 const Version = ({ entry: { version, digest, state, workers }, isOnly }) => html`
@@ -94,20 +101,20 @@ const Version = ({ entry: { version, digest, state, workers }, isOnly }) => html
       ${abridged(workers, MAX_NAMED_WORKERS)}</details>
   </li>`;
 
-const Plugin = ({ plugin, refresh }) => html`
+const Plugin = ({ plugin }) => html`
   <article class="card">
     <h2>${plugin.name}</h2>
     ${plugin.versions.length > 1 && html`<p class="warn">Multiple versions are running.</p>`}
     <ul>${plugin.versions.map((item) => html`
       <${Version} key=${item.digest + item.state} entry=${item} isOnly=${plugin.versions.length === 1} />`)}</ul>
     ${plugin.folder && html`<p class="hint">from <code>${plugin.folder}</code></p>`}
-    <${Buttons} plugin=${plugin} refresh=${refresh} />
+    <${Buttons} plugin=${plugin} />
   </article>`;
 
 export const Plugins = () => html`
   <h1 tabindex="-1">Plugins</h1>
-  <${Answer} operation="plugin.list">${({ plugins, notes = [] }, refresh) => html`
+  <${Answer} operation="plugin.list">${({ plugins, notes = [] }) => html`
     ${notes.map((note) => html`<p class="warn" key=${note}><${Message} text=${note} /></p>`)}
     ${!plugins.length && html`<p class="empty">No plugins are attached. Attach one with <code>cs-cluster plugin attach PATH</code>.</p>`}
-    <div class="cards">${groupByPlugin(plugins).map((plugin) => html`<${Plugin} key=${plugin.name} plugin=${plugin} refresh=${refresh} />`)}</div>
-    <${Attach} refresh=${refresh} />`}<//>`;
+    <div class="cards">${groupByPlugin(plugins).map((plugin) => html`<${Plugin} key=${plugin.name} plugin=${plugin} />`)}</div>
+    <${Attach} />`}<//>`;

@@ -6,10 +6,9 @@ import { Fields } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
+import { PlayerLink } from "./names.js";
 import { ActionButton } from "./question.js";
 import { count, number } from "./words.js";
-
-const POLL_MS = 1000;
 
 const rowOf = ({ room, members, spectators = 0, kept, object }) => ({
   key: room,
@@ -34,10 +33,10 @@ const Close = ({ room, members }) => {
     button: `Close ${room}`,
   };
   const then = () => { location.hash = "#/rooms"; };
-  return html`<${ActionButton} operation="room.close" with=${{ room }} ask=${ask} done=${() => `Closed ${room}.`} then=${then}>Close room…<//>`;
+  return html`<${ActionButton} operation="room.close" with=${{ room, based_on: members }} ask=${ask} done=${() => `Closed ${room}.`} then=${then}>Close room…<//>`;
 };
 
-const memberOf = (name) => ({ key: name, cells: [html`<a href=${to(["players", name])}>${name}</a>`] });
+const memberOf = (name) => ({ key: name, cells: [html`<${PlayerLink} user=${name} />`] });
 
 const Members = ({ room, title, spectators = false }) => html`
   <section aria-labelledby=${title}>
@@ -47,7 +46,7 @@ const Members = ({ room, title, spectators = false }) => html`
   </section>`;
 
 const FastFields = ({ oid }) => html`
-  <${Answer} operation="object.transients" with=${{ oid }} every=${POLL_MS}>${(object) => Object.keys(object.fields).length > 0 && html`
+  <${Answer} operation="object.transients" with=${{ oid }}>${(object) => Object.keys(object.fields).length > 0 && html`
     <section aria-labelledby="fast">
       <h2 id="fast">Fast and transient fields</h2>
       <${Fields} object=${object} />
@@ -63,7 +62,7 @@ const RoomPage = ({ room: { room, members, spectators = 0, seq, object } }) => h
   ${object && html`
     <section aria-labelledby="fields">
       <h2 id="fields">Stored state</h2>
-      <${Answer} operation="object.get" with=${{ oid: object }}>${(stored, load) => html`<${Fields} object=${stored} refresh=${load} />`}<//>
+      <${Answer} operation="object.get" with=${{ oid: object }}>${(stored) => html`<${Fields} object=${stored} isEditable />`}<//>
     </section>`}
   ${object && html`<${FastFields} oid=${object} />`}
   <${Members} room=${room} title="Members" />

@@ -2,13 +2,13 @@
 
 import { html } from "./html.js";
 
-/** `head` has a title, or [title, "number"], for each column. Each row is {key, cells, tone}, and its first cell is its
- * header. The ARIA roles are explicit because browsers drop a table's implicit roles when CSS changes its display
- * type. */
+/** `head` has a title, or [title, "number" or "prose"], for each column. Each row is {key, cells, tone}, and its first
+ * cell is its header. The ARIA roles are explicit because browsers drop a table's implicit roles when CSS changes its
+ * display type. */
 export const Table = ({ caption, head, rows }) => {
   const columns = head.map((column) => (Array.isArray(column) ? column : [column, ""]));
   return html`
-    <table role="table" class="rows">
+    <table role="table" class="rows" style=${{ "--columns": columns.length }}>
       <caption class="unseen">${caption}</caption>
       <thead role="rowgroup"><tr role="row">
         ${columns.map(([title, variant]) => html`<th role="columnheader" scope="col" class=${variant}>${title}</th>`)}

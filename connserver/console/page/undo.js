@@ -6,6 +6,7 @@ import { setQuery } from "./cells.js";
 import { titleOf } from "./fields.js";
 import { Changes } from "./history.js";
 import { Component, html, Message } from "./html.js";
+import { fullNameOf, nameOf } from "./names.js";
 import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
 import { count } from "./words.js";
@@ -60,14 +61,14 @@ const keptOf = ({ stays, skipped, remaining, area }) => {
   return counts.filter(Boolean).join(" and ") || (remaining.length ? "some effects" : "");
 };
 
-const RunUndo = ({ plan, whose, replan, then }) => {
+const RunUndo = ({ plan, whose, then }) => {
   const actions = count(actionsOf(plan.undone), "action");
   const kept = keptOf(plan);
   const ask = {
     title: `Undo ${actions}${whose}?`,
     text: `${count(plan.objects.length, "object")} will change, as shown here.${kept && ` ${kept} will be kept.`} The undo can itself be undone.`,
     button: `Undo ${actions}`,
-    replan,
+    isPlanOnPage: true,
   };
   const done = ({ undo, remaining }) => {
     const left = keptOf({ ...plan, remaining });
@@ -77,7 +78,8 @@ const RunUndo = ({ plan, whose, replan, then }) => {
 };
 
 const Option = ({ query, name, item, children }) => html`
-  <label><input type="checkbox" checked=${itemsOf(query[name]).includes(item)} onChange=${() => toggle(query, name, item)} /> ${children}</label>`;
+  <label><input type="checkbox" checked=${itemsOf(query[name]).includes(item)} onChange=${() => toggle(query, name, item)} />
+    <span>${children}</span></label>`;
 
 const Options = ({ plan, query }) => {
   const counters = [...new Set([...itemsOf(query.counters), ...plan.stays.flatMap((staying) => staying.counters)])].sort();
@@ -115,7 +117,7 @@ const Kept = ({ plan, query }) => html`
       <${Abridged} rows=${plan.skipped}>${(changes) => html`<${Changes} caption="Changes that are kept" changes=${changes} />`}<//>
     <//>`}`;
 
-const Plan = ({ plan, query, whose, replan, then }) => html`
+const Plan = ({ plan, query, whose, then }) => html`
   <${Options} plan=${plan} query=${query} />
   ${plan.notes.map((note) => html`<p class="hint" key=${note}><${Message} text=${note} /></p>`)}
   ${plan.area && itemsOf(query.except).map((oid) => html`
@@ -135,7 +137,7 @@ const Plan = ({ plan, query, whose, replan, then }) => html`
       <${Changes} caption="Changes by other users that are kept" changes=${[...plan.others].reverse()} />
     <//>`}
   <${Kept} plan=${plan} query=${query} />
-  ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} replan=${replan} then=${then} /></p>`}
+  ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} then=${then} /></p>`}
   ${plan.undone.length > 0 && html`
     <${Section} id="undone" title="Actions to undo">
       <${Abridged} rows=${plan.undone}>${(changes) => html`<${Changes} caption="Actions to undo, oldest first" changes=${changes}
@@ -159,10 +161,10 @@ const AreaPicker = ({ area = "", instance = "" }) => html`
   <fieldset class="choice">
     <legend>Area</legend>
     <label>Two opposite corners, or all
-      <input type="text" placeholder="x1,y1,x2,y2" value=${area} onChange=${({ target }) => setQuery({ area: target.value.trim() })} />
+      <input type="text" placeholder="x1,y1,x2,y2" defaultValue=${area} onChange=${({ target }) => setQuery({ area: target.value.trim() })} />
     </label>
     <label>Instance, if any
-      <input type="text" value=${instance} onChange=${({ target }) => setQuery({ instance: target.value })} />
+      <input type="text" defaultValue=${instance} onChange=${({ target }) => setQuery({ instance: target.value })} />
     </label>
   </fieldset>`;
 
@@ -177,7 +179,7 @@ export class Undo extends Component {
     const request = requestOf(query);
     const requestKey = JSON.stringify(request);
     return html`
-      <h1 tabindex="-1">${user ? `Undo actions by ${user}` : isArea ? `Restore an area${map ? ` of ${map}` : ""}` : "Undo one action"}</h1>
+      <h1 tabindex="-1">${user ? `Undo actions by ${nameOf(user)}` : isArea ? `Restore an area${map ? ` of ${map}` : ""}` : "Undo one action"}</h1>
       <p>${isArea
         ? "Tiles and entities return to an earlier time. Avatars keep what they have, so items can be duplicated or lost."
         : "Each action is undone for all participants or not at all, so nothing is lost or duplicated."}</p>
@@ -186,11 +188,11 @@ export class Undo extends Component {
       ${finished?.requestKey === requestKey
         ? html`
           <p class="empty">${keptOf(finished.plan) ? `Partly reversed: ${keptOf(finished.plan)} kept.` : "Undo complete."}
-            ${user && html` <a href=${to(["players", user])}>Back to ${user}</a>`}</p>
+            ${user && html` <a href=${to(["players", user])}>Back to ${nameOf(user)}</a>`}</p>
           <${Kept} plan=${finished.plan} />`
         : (action || (since && (user || area))) && html`
-          <${Answer} key=${requestKey} operation="undo.plan" with=${request}>${(plan, replan) => html`
-            <${Plan} plan=${plan} replan=${replan} query=${query} whose=${user ? ` by ${user}` : area ? " in this area" : ""}
+          <${Answer} key=${requestKey} operation="undo.plan" with=${request} isFixed>${(plan) => html`
+            <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${fullNameOf(user)}` : area ? " in this area" : ""}
               then=${({ remaining }) => this.setState({ finished: { requestKey, plan: { ...plan, remaining } } })} />`}<//>`}`;
   }
 }

@@ -13,17 +13,20 @@ export const split = (text) => {
   return [text.slice(0, end.index), rest[0].toUpperCase() + rest.slice(1)];
 };
 
-/** Summarizes a healthy cluster, such as "3 nodes are serving 12 clients through 3 gateways." */
+/** Summarizes a healthy cluster, such as "3 nodes are serving 12 connections through 3 gateways." */
 const inventory = ({ nodes, gateways, storage }) => {
   const clients = gateways.reduce((sum, row) => sum + row.clients, 0);
-  const served = `${count(nodes.length, "node")} ${nodes.length === 1 ? "is serving" : "are serving"} ${count(clients, "client")}`;
+  const served = `${count(nodes.length, "node")} ${nodes.length === 1 ? "is serving" : "are serving"} ${count(clients, "connection")}`;
   return `${served} through ${count(gateways.length, "gateway")}.${storage.state === "ok" ? " PostgreSQL is keeping up." : ""}`;
 };
 
 /** Takes the state from live.js. In the result, `tone` is good, wait, warn or bad, and `others` has the remaining
  * alerts. */
 export const verdict = ({ status, problem }) => {
-  if (problem) return { tone: "bad", label: "No connection", title: "The cluster is not responding", text: problem, others: [] };
+  if (problem) {
+    const [title, text] = problem.code === "gone" ? split(problem.message) : ["The cluster is not responding", problem.message];
+    return { tone: "bad", label: "No connection", title, text, others: [] };
+  }
   if (!status) return { tone: "wait", label: "", title: "Loading cluster status…", text: "", others: [] };
   const [worst, ...others] = status.alerts;
   if (worst) {

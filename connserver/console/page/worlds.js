@@ -7,8 +7,6 @@ import { html } from "./html.js";
 import { Table } from "./table.js";
 import { count, listed, number } from "./words.js";
 
-const POLL_MS = 1000;
-const WALLS_POLL_MS = 5000;
 const MAX_ROWS = 50;
 const MAX_LABELLED_COLUMNS = 8;
 /* A zone with this load has its group's full colour. */
@@ -73,9 +71,9 @@ const Legend = ({ zones }) => {
 const WorldMap = ({ map }) => {
   const names = { world: map.world, map: map.map };
   return html`
-    <${Answer} operation="zone.list" with=${names} every=${POLL_MS}>${({ zones }) => html`
+    <${Answer} operation="zone.list" with=${names}>${({ zones }) => html`
       <div class="world-map" style=${{ aspectRatio: `${map.width} / ${map.height}`, maxWidth: `${70 * map.width / map.height}vh` }}>
-        <${Answer} operation="map.outline" with=${names} every=${WALLS_POLL_MS}>${({ rows }) => html`<${Walls} rows=${rows} />`}<//>
+        <${Answer} operation="map.outline" with=${names}>${({ rows }) => html`<${Walls} rows=${rows} />`}<//>
         <${Zones} map=${map} zones=${zones} />
       </div>
       <${Legend} zones=${zones} />`}<//>`;
@@ -111,4 +109,4 @@ const WorldsPage = ({ maps, zones, unavailable, query }) => {
 
 export const Worlds = ({ query }) => html`
   <h1 tabindex="-1">Worlds</h1>
-  <${Answer} operation="zone.list" every=${POLL_MS}>${(listing) => html`<${WorldsPage} ...${listing} query=${query} />`}<//>`;
+  <${Answer} operation="zone.list">${(listing) => html`<${WorldsPage} ...${listing} query=${query} />`}<//>`;

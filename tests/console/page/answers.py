@@ -14,6 +14,7 @@ LOOKED = 100_000
 """So many objects a search looks at before it answers."""
 BEGIN = "2026-12-22T14:05:00.120Z"
 INCIDENT = "n1-4f09a1c0"
+GUEST = "player-5qnab6y4k2m7x3c9d8e1f0g2hj"
 GIB = 1 << 30
 TRACEBACK = """\
 Traceback (most recent call last):
@@ -35,8 +36,8 @@ def status(leaders: Iterable[str] = ("n1", "n2", "n3", "n1"), clients: int = 334
         "cluster": "gems",
         "nodes": rows("name state version turn waits", *((name, "alive", "0.1.0", "", "") for name in NODES)),
         "processes": rows(
-            "node role name state restarts reason",
-            *((name, "worker", f"w-{name}-0", "ready", 0, "") for name in NODES),
+            "node role name state restarts crashes reason",
+            *((name, "worker", f"w-{name}-0", "ready", 0, 0, "") for name in NODES),
         ),
         "gateways": rows(
             "node endpoint clients messages_per_s",
@@ -44,6 +45,7 @@ def status(leaders: Iterable[str] = ("n1", "n2", "n3", "n1"), clients: int = 334
         ),
         "groups": [
             {"id": at, "primary": leader, "state": "ready", "members": members, "changes_per_s": 40.0 * at}
+            | {"commit": 0, "archived": 0, "players_online": 2_000}
             for at, leader in enumerate(leaders)
         ],
         "storage": {"state": "ok", "lag_ops": 12, "error": "", "node": "", "is_current": True},
@@ -76,7 +78,7 @@ def drilled(seconds: float, *, killed_ms: int = 3000, pause_ms: int = 120) -> Js
             "acked": bins,
             "seconds": 9,
             "killed_ms": killed_ms if is_killed else None,
-            "killed": ["w-n1-0"] if is_killed else [],
+            "killed": ["w-n1-0"],
         },
         "result": {"acked": sum(bins), "lost": 0, "duplicated": 0, "pause_ms": pauses} if is_over else None,
         "error": "",
@@ -94,8 +96,14 @@ def details(given: Json) -> Json:
     names = {"user": given["user"], "account": "mallory", "display_name": "Sharky"}
     return {
         "player": {**player(7), **names, "roles": ["builder"]},
+        "route": {
+            "partition": 7,
+            "group": 1,
+            "node": "n2",
+            "gateways": rows("node endpoint", ("n3", "10.0.0.3:9000")),
+        },
         "name_conflicts": ["ben"],
-        "penalties": rows("penalty is_active until because by", ("ban", True, None, "sold gold", "anna")),
+        "penalties": rows("penalty is_active until because by", ("mute", True, None, "sold gold", "anna")),
         "identities": rows("provider subject linked_at", ("https://id.example", "1087", BEGIN)),
         "has_paid": True,
         "purchases": rows("at purchase", (BEGIN, {"id": "1000000123", "gems": 100})),
@@ -167,8 +175,8 @@ def history(given: Json) -> Json:
 def changed(given: Json) -> Json:
     """The report of a plugin change."""
     given = {"name": "fishing", **given}
-    names = "plugin was now groups same way_back took_ms invisible"
-    return rows_of_one(names, given["name"], ["1.0"], "1.1", [0, 1, 2, 3], [], "", 84, [])
+    names = "plugin was now groups same way_back took_ms invisible digest"
+    return rows_of_one(names, given["name"], ["1.0"], "1.1", [0, 1, 2, 3], [], "", 84, [], "new")
 
 
 PLAN = {
@@ -191,9 +199,9 @@ PLAN = {
     "area": "",
 }
 PLUGINS = rows(
-    "name version digest state node group primary folder previous",
+    "name version digest state node group primary folder previous previous_digest",
     *(
-        (name, version, 4 * version, "attached", node, group, node == "n1", f"/srv/gems/{name}", "0.9")
+        (name, version, 4 * version, "attached", node, group, node == "n1", f"/srv/gems/{name}", "0.9", "old")
         for name, version in (("gems", "1.0"), ("chat", "2.3"))
         for group in range(4)
         for node in NODES
@@ -201,6 +209,7 @@ PLUGINS = rows(
 )
 RESTORE_POINTS = {
     "needs_cluster_id": False,
+    "files": rows("file time bytes operator", ("/srv/anna's game.backup", 1_797_900_000, 5 << 20, "anna")),
     "periods": rows(
         "start end moments resolution",
         (1_797_300_000, 1_797_732_000, 121, "hour"),
@@ -247,6 +256,7 @@ PAYMENT = {
     "object": f"{7:016x}",
     "object_name": "ann",
     "reference": "<b>order-71</b>",
+    "summary": "payment <b>order-71</b> through /pay",
     "problem": "there is no user 'ann'",
 }
 
@@ -256,6 +266,7 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "method.list": lambda _: {"methods": METHODS},
     "user.list": listed(player, "player-", PLAYERS, "users"),
     "user.show": details,
+    "user.names": lambda given: {"names": {GUEST: "Sharky"} if GUEST in given["users"] else {}},
     "user.payments": lambda _: {
         "changes": [{**change(1), "called": "shop.pay"}],
         "more": False,

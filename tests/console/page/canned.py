@@ -9,6 +9,7 @@ from threading import Thread
 
 import connserver.console
 from tests.console.page.answers import ANSWERS, Json, status
+from tests.console.page.tab import Tab
 
 PAGE = Path(connserver.console.__file__).parent / "page"
 POLICY = (
@@ -29,11 +30,16 @@ HARMLESS = (
 )
 
 
+def go(tab: Tab, address: str) -> None:
+    tab.run(f"location.hash = {json.dumps(address)}")
+
+
 class CannedConsole:
     """Serves the page on loopback. Tests change `status`, `jobs`, `role`, `answers` and `refusals`, and read
-    `calls`. `refusals`: operation → status and text of its error. `failing`: files that fail to load once."""
+    `calls`. `refusals`: operation → code and text of its error. `failing`: files that fail to load once."""
 
     def __init__(self) -> None:
+        self._commits = 0
         self.reset()
         console = self
 
@@ -77,7 +83,7 @@ class CannedConsole:
         """Reset the state, keeping the current login."""
         self.status, self.role, self.answers = status(), "operator", dict(ANSWERS)
         self.jobs: list[Json] = []
-        self.refusals: dict[str, tuple[int, str]] = {}
+        self.refusals: dict[str, tuple[str, str]] = {}
         self.missing_consents: list[str] = []
         self.calls: list[tuple[str, Json]] = []
         self.failing: set[str] = set()
@@ -93,11 +99,12 @@ class CannedConsole:
             return 401, {"error": "this link was used already", "code": "login"}
         if name in self.refusals:
             code, text = self.refusals[name]
-            return code, {
+            return 401 if code == "login" else 409, {
                 "error": text,
-                "code": "login" if code == 401 else "refused",
+                "code": code,
                 "consents": self.missing_consents,
             }
+        self.status["groups"][0]["commit"] = self._commits
         who = {"operator": "anna", "role": self.role, "cluster": "gems"}
         own = {
             "login": {**who, "pass": PASS},
@@ -105,6 +112,14 @@ class CannedConsole:
             "live": {"status": self.status, "jobs": self.jobs},
         }
         return 200, {"result": own[name] if name in own else self.answers[name](given)}
+
+    def sent(self, name: str) -> list[Json]:
+        """The arguments of the calls of an operation."""
+        return [given for called, given in self.calls if called == name]
+
+    def commit(self) -> None:
+        """Let the status show that the game data has changed."""
+        self._commits += 1
 
     def _operations(self) -> list[Json]:
         """What the role may do."""
@@ -114,7 +129,10 @@ class CannedConsole:
         viewing = [name for name in ANSWERS if name not in (*HARMFUL, *HARMLESS)]
         if self.role == "viewer":
             viewing.remove("ledger.list")
-        return [{"name": name, "harms": name in HARMFUL} for name in (*viewing, *changing)]
+        return [
+            {"name": name, "harms": name in HARMFUL, "is_audited": name == "ledger.list"}
+            for name in (*viewing, *changing)
+        ]
 
     def close(self) -> None:
         """Stop serving."""

@@ -9,6 +9,7 @@
   const describe = element => `<${element.localName}> ${t.name(element).slice(0, 40)}`;
 
   if (document.documentElement.scrollWidth > innerWidth) faults.add("the page scrolls sideways");
+  if (scope.matches("dialog") && scope.scrollWidth > scope.clientWidth) faults.add("the dialog scrolls sideways");
 
   const texts = document.createTreeWalker(scope, NodeFilter.SHOW_TEXT);
   while (texts.nextNode()) {

@@ -20,7 +20,7 @@ const group = (id, primary, state = "ready") => ({ id, primary, state, changes_p
 const status = (leaders, more = {}) => ({
   nodes: [node("n1"), node("n2")],
   operations: [],
-  processes: [{ name: "w-n1-0", state: "ready", restarts: 0, reason: "" }],
+  processes: [{ name: "w-n1-0", state: "ready", restarts: 0, crashes: 0, reason: "" }],
   gateways: [{ node: "n1", endpoint: "127.0.0.1:9000", clients: 3, messages_per_s: 10 }],
   groups: leaders.map((leader, id) => group(id, leader, leader ? "ready" : "unavailable")),
   storage: { state: "ok" }, alerts: [], ...more,
@@ -67,7 +67,9 @@ test("the first page says whether all is well", () => {
   assert.deepEqual([result.tone, result.title, result.others.length], ["bad", "Node n3 is down", 1]);
   assert.equal(result.text, "Its process `g-n3` exited: look at its log.");
   assert.deepEqual(split("Calls wait in group 1 at 10.0.0.1:9000."), ["Calls wait in group 1 at 10.0.0.1:9000", ""]);
-  assert.equal(verdict(applyFailure(after(status(["n1"])), "no answer")).title, "The cluster is not responding");
+  const titleAfter = (code, message) => verdict(applyFailure(after(status(["n1"])), { code, message })).title;
+  assert.equal(titleAfter("refused", "no answer"), "The cluster is not responding");
+  assert.equal(titleAfter("gone", "The console is not responding. Run it again."), "The console is not responding");
 });
 
 test("a primary has moved, also if the group had none in between", () => {
@@ -78,10 +80,12 @@ test("a primary has moved, also if the group had none in between", () => {
 test("what happens to nodes, processes and gateways", () => {
   const later = status(["n1"], {
     nodes: [node("n1"), node("n2", { state: "dead" })], gateways: [],
-    processes: [{ name: "w-n1-0", state: "ready", restarts: 1, reason: "" }],
+    processes: [{ name: "w-n1-0", state: "ready", restarts: 1, crashes: 1, reason: "" }],
   });
   assert.deepEqual(texts(after(status(["n1"]), later)).reverse(),
     ["Node n2 is down", "w-n1-0 restarted after a crash", "1 gateway stopped: 127.0.0.1:9000"]);
+  const planned = status(["n1"], { processes: [{ name: "w-n1-0", state: "ready", restarts: 1, crashes: 0, reason: "" }] });
+  assert.deepEqual(texts(after(status(["n1"]), planned)), ["w-n1-0 restarted"]);
 });
 
 test("changes in progress", () => {

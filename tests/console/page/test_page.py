@@ -1,13 +1,7 @@
-"""The console's page in a browser with canned responses: what it shows, and which requests its actions send.
-
-After each test, the browser must have reported no error, such as a style that the page's policy refuses, and
-no request to another host.
-"""
+"""What the console's page shows, and which requests its actions send."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
@@ -15,7 +9,7 @@ import pytest
 
 from tests.console.page import answers
 from tests.console.page.answers import PLAN, alert, change, drilled, status, thing
-from tests.console.page.canned import CannedConsole
+from tests.console.page.canned import CannedConsole, go
 from tests.console.page.tab import Tab
 from tests.support.browser import CHROMIUM
 
@@ -25,50 +19,7 @@ pytestmark = [
 ]
 
 ANN = f"{7:016x}"
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    tab = Tab(tmp_path_factory.mktemp("profile"))
-    yield tab
-    tab.close()
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[CannedConsole]:
-    console = CannedConsole()
-    yield console
-    console.close()
-
-
-@pytest.fixture
-def console(server: CannedConsole) -> CannedConsole:
-    server.reset()
-    return server
-
-
-@pytest.fixture
-def tab(browser: Tab, console: CannedConsole) -> Iterator[Tab]:
-    """Logged in as an operator, at the first page. It is loaded again only if the last test has left it."""
-    browser.problems.clear()
-    browser.look(width=1280, height=900)
-    if browser.run("document.querySelector('.who small')?.innerText") != "operator":
-        browser.open(f"{console.url}#token=once")
-    browser.until("document.querySelector('.who')")
-    go(browser, "#/")
-    browser.run("t.find('Close this notice')?.click()")
-    browser.sees("Cluster is healthy")
-    console.calls.clear()
-    yield browser
-    browser.run("1")  # receives what the browser has reported
-    assert not browser.problems
-    assert not [
-        url for url in browser.requests if not url.startswith(("http://127.0.0.1:", "about:", "data:"))
-    ]
-
-
-def go(tab: Tab, address: str) -> None:
-    tab.run(f"location.hash = {json.dumps(address)}")
+MUTE = {"until": None, "because": "sold gold", "by": "anna"}
 
 
 def test_the_token_is_removed_from_the_url(tab: Tab, console: CannedConsole) -> None:
@@ -118,32 +69,38 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
     ),
     (
         "players/ann",
-        ["Ban ann…", ("Duration", ""), ("Reason", "spam"), "Ban ann"],
+        ["Ban ann…", ("Duration", "permanent"), ("Reason", "spam"), "Ban ann"],
         "user.ban",
-        {"user": "ann", "for_s": None, "because": "spam"},
+        {"user": "ann", "for_s": None, "because": "spam", "based_on": None},
         "ann is banned permanently",
     ),
-    ("players/ann", ["Unmute"], "user.unmute", {"user": "ann"}, "ann is no longer muted"),
+    ("players/ann", ["Unmute"], "user.unmute", {"user": "ann", "based_on": MUTE}, "ann is no longer muted"),
     (
         "reports",
-        ["Mute ben…", "Mute ben"],
+        ["Mute ben…", ("Duration", "1800"), "Mute ben"],
         "user.mute",
-        {"user": "ben", "for_s": 1800, "because": ""},
+        {"user": "ben", "for_s": 1800, "because": "sold gold", "based_on": MUTE},
         "ben is muted until",
     ),
     (
         "reports",
-        ["Dismiss the reports about ben"],
+        ["Dismiss the reports about ben…", "Dismiss"],
         "user.dismiss",
-        {"user": "ben"},
+        {"user": "ben", "based_on": 2},
         "Dismissed the reports about ben",
     ),
-    ("rooms/lobby", ["Close room…", "Close lobby"], "room.close", {"room": "lobby"}, "Closed lobby"),
+    (
+        "rooms/lobby",
+        ["Close room…", "Close lobby"],
+        "room.close",
+        {"room": "lobby", "based_on": 4},
+        "Closed lobby",
+    ),
     (
         f"objects/{ANN}",
         ["Edit gold", ("gold", "9223372036854775807"), "Save gold"],
         "object.put",
-        {"oid": ANN, "kind": "player", "fields": {"gold": 2**63 - 1}},
+        {"oid": ANN, "kind": "player", "fields": {"gold": 2**63 - 1}, "based_on": {"gold": 7}},
         "Updated gold of player ann",
     ),
     (
@@ -167,15 +124,27 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
         {"plan": 7},
         "Partly reversed: 2 actions and 1 change kept",
     ),
-    ("plugins", ["Reload gems…", "Reload gems"], "plugin.reload", {"name": "gems"}, "gems: 1.0 → 1.1"),
+    (
+        "plugins",
+        ["Reload gems…", "Reload gems"],
+        "plugin.reload",
+        {"name": "gems", "based_on": {"running": [4 * "1.0"], "target": "new"}},
+        "gems: 1.0 → 1.1",
+    ),
     (
         "plugins",
         ["Roll gems back to 0.9…", "Roll back to 0.9"],
         "plugin.rollback",
-        {"name": "gems"},
+        {"name": "gems", "based_on": {"running": [4 * "1.0"], "target": "old"}},
         "gems: 1.0 → 1.1",
     ),
-    ("plugins", ["Detach chat…", "Detach chat"], "plugin.detach", {"name": "chat"}, "Detached chat"),
+    (
+        "plugins",
+        ["Detach chat…", "Detach chat"],
+        "plugin.detach",
+        {"name": "chat", "based_on": {"running": [4 * "2.3"], "target": ""}},
+        "Detached chat",
+    ),
     (
         "plugins",
         ["Attach plugin…", ("Directory", "/f"), "Attach"],
@@ -200,7 +169,7 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
         "being abandoned",
     ),
     (
-        "changes",
+        "backups",
         ["Back up…", ("File", "/tmp/w"), "Start backup"],
         "backup",
         {"file": "/tmp/w"},
@@ -264,16 +233,11 @@ def test_a_stale_undo_is_planned_again(tab: Tab, console: CannedConsole) -> None
     go(tab, "#/undo?user=ben&since=1h")
     tab.press("Undo 2 actions…")
     console.answers["undo.plan"] = lambda _: {**PLAN, "notes": ["the second plan"]}
-    answer = console.answer
-
-    def refuse_run(name: str, given: Any, *, has_pass: bool) -> Any:
-        if name == "undo.run":
-            return 409, {"error": "a group was split", "code": "stale"}
-        return answer(name, given, has_pass=has_pass)
-
-    with patch.object(console, "answer", refuse_run):
-        tab.press("Undo 2 actions")
-        tab.sees("Review the new plan")
+    console.refusals["undo.run"] = "stale", "a group was split"
+    tab.press("Undo 2 actions")
+    tab.sees("a group was split")
+    tab.press("Start over")
+    tab.until("!document.querySelector('dialog')")
     tab.sees("the second plan")
 
 
@@ -338,7 +302,7 @@ def test_deleting_names_the_object(tab: Tab, console: CannedConsole) -> None:
 
 def test_a_refused_action_shows_the_remedy(tab: Tab, console: CannedConsole) -> None:
     console.refusals["plugin.reload"] = (
-        409,
+        "refused",
         "gems 1.1 cannot read the stored objects; see `cs-cluster plugin reload --dry-run gems`",
     )
     go(tab, "#/plugins")
@@ -355,7 +319,7 @@ def test_a_refused_action_shows_the_remedy(tab: Tab, console: CannedConsole) -> 
 def test_deletion_and_harm_each_have_a_checkbox(
     tab: Tab, console: CannedConsole, box: int, consent: str
 ) -> None:
-    console.refusals["plugin.reload"] = (409, "It deletes 3 instances.")
+    console.refusals["plugin.reload"] = ("refused", "It deletes 3 instances.")
     console.missing_consents = ["yes", "allow_harm"]
     go(tab, "#/plugins")
     tab.press("Reload gems…")
@@ -371,7 +335,8 @@ def test_deletion_and_harm_each_have_a_checkbox(
 
 
 def test_the_overview_shows_problems_and_moving_groups(tab: Tab, console: CannedConsole) -> None:
-    tab.sees("3 nodes are serving 10,020 clients through 3 gateways.")
+    tab.sees("3 nodes are serving 10,020 connections through 3 gateways.")
+    tab.sees("8,000 players are online.")
     console.status = status(["n2", "n2", "n3", "n2"])
     console.status["alerts"] = [
         alert("Node n1 is down. Start it again."),
@@ -405,7 +370,8 @@ def test_a_players_page_shows_what_support_needs(tab: Tab) -> None:
     go(tab, "#/players/ann")
     for text in (
         "mallory",
-        "Sharky",
+        "group 1 on node n2",
+        "gateway 10.0.0.3:9000 on node n3",
         "also go by",
         "sold gold",
         "https://id.example",
@@ -458,6 +424,8 @@ def test_a_viewer_sees_only_what_it_may_do(tab: Tab, console: CannedConsole) -> 
     tab.open(console.url)
     tab.sees("viewer")
     assert "Drill" not in tab.run("document.querySelector('nav').innerText")
+    go(tab, "#/drill")
+    tab.sees("The role viewer may not use this page")
     for address in ("players/ann", f"objects/{ANN}", "rooms/lobby", "plugins", "failures", "changes", ""):
         go(tab, f"#/{address}")
         tab.until("document.querySelector('main h1') && !document.querySelector('main .loading')", address)
@@ -480,8 +448,10 @@ def test_the_page_is_usable_with_a_keyboard(tab: Tab, console: CannedConsole) ->
 
 
 def test_a_drill_is_charted(tab: Tab, console: CannedConsole) -> None:
-    console.jobs = [drilled(4)]
+    console.jobs = [drilled(2)]
     go(tab, "#/drill")
+    tab.sees("Starting the load")
+    console.jobs = [drilled(4)]
     tab.until("document.querySelector('.pause')", "the pause")
     assert tab.run("t.find('Start drill…') ?? null") is None
     console.jobs = [drilled(9)]
@@ -491,9 +461,9 @@ def test_a_drill_is_charted(tab: Tab, console: CannedConsole) -> None:
 
 def test_the_page_reports_that_the_console_has_stopped(tab: Tab, console: CannedConsole) -> None:
     tab.sees("Cluster is healthy")
-    console.refusals["live"] = 503, "no gossip process of this machine answers; see `cs-cluster status`"
+    console.refusals["live"] = "refused", "no gossip process of this machine answers; see `cs-cluster status`"
     tab.sees("The cluster is not responding")
-    console.refusals["live"] = 401, "the login has expired"
+    console.refusals["live"] = "login", "the login has expired"
     tab.sees("You are not logged in")
 
 
@@ -503,6 +473,7 @@ def test_backups_are_listed_with_their_commands(tab: Tab, console: CannedConsole
     go(tab, "#/backups")
     for text in ("Local: 4 seconds old", "Off-site: 2 hours old", "copy_mode", "490 earlier ones"):
         tab.sees(text)
+    tab.sees("cs-cluster restore --from '/srv/anna'\\''s game.backup'")
     tab.sees("cs-cluster restore --at 2026-12-22T02:00:01Z")
     tab.run("navigator.clipboard.writeText = async (text) => { window.copied = text; }")
     tab.press("Copy cs-cluster restore --before 00001f3")
@@ -523,4 +494,4 @@ def test_the_load_of_groups_and_gateways_is_shown(tab: Tab, console: CannedConso
 
 def test_the_overview_shows_the_limit_and_the_line(tab: Tab, console: CannedConsole) -> None:
     console.status["occupancy"] = {"limit": 500, "players": 500, "waiting": 1_037}
-    tab.sees("500 of at most 500 players, 1,037 in line.")
+    tab.sees("500 of 500 slots taken, 1,037 in line.")

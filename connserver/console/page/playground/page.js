@@ -9,7 +9,6 @@ import { Form } from "./form.js";
 import { TestPlayer } from "./player.js";
 import { Log, State, knownObjects } from "./views.js";
 
-const POLL_MS = 1000;
 const REDRAW_MS = 200;
 const TWO_COLUMNS = matchMedia("(min-width: 64rem)");  // as in playground.css
 const LOGIN = [member("user", "text"), member("token", "text"), member("build", "integer", { default: 0 })];
@@ -145,5 +144,5 @@ class Players extends Component {
 export const Playground = () => html`
   <h1 tabindex="-1">Playground</h1>
   <div class="playground">
-    <${Answer} operation="playground" every=${POLL_MS}>${(game) => html`<${Players} key="players" game=${game} />`}<//>
+    <${Answer} operation="playground">${(game) => html`<${Players} key="players" game=${game} />`}<//>
   </div>`;

@@ -1,0 +1,36 @@
+/* The display names of players. They are fetched in batches as pages mention login names, and again once they are old. */
+
+import { to } from "./address.js";
+import { call } from "./api.js";
+import { names } from "./cells.js";
+import { html } from "./html.js";
+
+const MAX_AGE_MS = 20_000;
+const BATCH_SIZE = 200;
+
+const askedAt = new Map(), wanted = [];
+
+const fetchWanted = async () => {
+  while (wanted.length) {
+    const users = wanted.splice(0, BATCH_SIZE);
+    const reply = await call("user.names", { users }).catch(() => null);  // the login names will do meanwhile
+    if (!reply) continue;
+    const fetched = new Map(Object.entries(reply.names));
+    names.set(new Map([...names.value, ...users.map((user) => [user, fetched.get(user)])]));
+  }
+};
+
+/** Returns a player's display name, or else the login name. */
+export const nameOf = (user) => {
+  if (Date.now() - (askedAt.get(user) ?? 0) > MAX_AGE_MS) {
+    askedAt.set(user, Date.now());
+    if (wanted.push(user) === 1) setTimeout(fetchWanted);
+  }
+  return names.value.get(user) ?? user;
+};
+
+/** Returns both names. Questions use this, because several players can have one display name. */
+export const fullNameOf = (user) => (nameOf(user) === user ? user : `${nameOf(user)} (${user})`);
+
+/** A link to a player's page, or "server" without a `user`. */
+export const PlayerLink = ({ user }) => (user ? html`<a href=${to(["players", user])} title=${user}>${nameOf(user)}</a>` : "server");
