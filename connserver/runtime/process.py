@@ -52,6 +52,9 @@ MEMORY_LIMIT_STATUS: Final = 76
 HOST_MEMORY_STATUS: Final = 77
 """Exit status of a worker that needs more memory than its machine or container has free."""
 
+FAULT_STATUS: Final = 78
+"""Exit status of a worker after an unhandled exception. It is a crash, but the restart is immediate."""
+
 LOADING: Final = "loading"
 """The `reason_code` of a worker whose `reason` says how many objects it has read."""
 STATUS_REASON_CHARS: Final = 400

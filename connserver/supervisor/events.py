@@ -62,8 +62,8 @@ class Needs(Struct, frozen=True):
 class Exited(Struct, frozen=True):
     """The process has exited, or could not be started (pid 0). `reason` is a message for the operator.
 
-    `restart_requested`: its exit status was RESTART_STATUS. `out_of_memory`: `reason` describes a shortage.
-    `in_handler`: it is a worker, and was running a plugin's handler.
+    `restart_requested`: its exit status asks for an immediate restart. `out_of_memory`: `reason` describes a
+    shortage. `in_handler`: it is a worker, and was running a plugin's handler.
     """
 
     name: str

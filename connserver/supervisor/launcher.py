@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from connserver import system
 from connserver.cluster.states import FORK_SERVER, LAST_LINE, STORAGE
 from connserver.config.serialization import to_text
-from connserver.runtime.process import RESTART_STATUS
+from connserver.runtime.process import FAULT_STATUS, RESTART_STATUS
 from connserver.supervisor.events import (
     BecameReady,
     Exited,
@@ -116,7 +116,8 @@ class Launcher:
     def _report_exit(self, name: str, pid: int, status: int) -> None:
         line = last_log_line(self._locations.log_file(name)) if status else ""
         reason = f"{system.describe_exit(status)}{LAST_LINE}{line}" if line else system.describe_exit(status)
-        self._on_event(Exited(name, pid, reason, restart_requested=status == RESTART_STATUS, status=status))
+        is_requested = status in (RESTART_STATUS, FAULT_STATUS)
+        self._on_event(Exited(name, pid, reason, restart_requested=is_requested, status=status))
 
 
 class ForkLauncher(Launcher):

@@ -241,6 +241,7 @@ class Supervisor:
             pid=os.getpid(),
             state="ready",
             restarts=0,
+            crashes=0,
             endpoint="",
             reason=self._full_disk,
         )

@@ -37,6 +37,7 @@ from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import FORK_SERVER, STORAGE, WORKER, ProcessStateName
 from connserver.errors import DatabaseUnreachable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from connserver.runtime.process import FAULT_STATUS
 from connserver.supervisor.events import (
     LACKS_MEMORY,
     LEFT_DOWN,
@@ -111,6 +112,9 @@ class _Process(Struct):
     last_end: str = ""
     """How its previous run ended, if it failed."""
     starts: int = 0
+    starts_after_crashes: int = 0
+    has_crashed: bool = False
+    """Whether its last run ended without having been stopped or having asked for its replacement."""
     started_at: float = float("-inf")
     has_reported_wait: bool = False
     """Whether it has reported, since its start, that it is waiting. It then holds no start slot."""
@@ -222,6 +226,7 @@ class ProcessTree:
                 pid=process.pid,
                 state=process.shown_state,
                 restarts=max(0, process.starts - 1),
+                crashes=process.starts_after_crashes,
                 endpoint=process.endpoint or process.spec.listen,
                 reason=process.reason,
                 last_end=process.last_end,
@@ -298,6 +303,7 @@ class ProcessTree:
         reason, requested = event.reason, event.restart_requested
         stopped = process.state is ProcessState.STOPPING
         lacks_memory = not stopped and self._count_shortage(process, event, now)
+        process.has_crashed = not stopped
         self._clear(process)
         if process.removed:
             del self._processes[process.spec.name]
@@ -308,13 +314,14 @@ class ProcessTree:
             self._hold_for_memory(process, reason, now)
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
             process.last_end = reason if event.out_of_memory else ""
+            process.has_crashed &= event.out_of_memory or event.status == FAULT_STATUS
             self._set_state(process, ProcessState.PENDING)
         elif event.in_handler:
             self._back_off(process, reason, now + BACKOFF_S.delay(1))
         else:
             self._count_crash(process, reason, now)
         if process.spec.role == FORK_SERVER:
-            self._on_fork_server_exit()
+            self._on_fork_server_exit(process)
 
     def _count_shortage(self, process: _Process, event: Exited, now: float) -> bool:
         """Count an exit for lack of memory. Return whether a restart would probably end the same way."""
@@ -366,12 +373,13 @@ class ProcessTree:
         self._set_state(process, ProcessState.BACKOFF)
         self._effects.append(LogNote("process.died", process.spec.name, reason))
 
-    def _on_fork_server_exit(self) -> None:
-        """Handle the fork server's exit. The kernel killed its children, which does not count as crashes."""
+    def _on_fork_server_exit(self, server: _Process) -> None:
+        """Handle the fork server's exit. The kernel killed its children, which restart without a backoff."""
         for process in list(self._processes.values()):
             if process.removed:
                 del self._processes[process.spec.name]
             elif process.alive:
+                process.has_crashed = server.has_crashed and process.state is not ProcessState.STOPPING
                 self._clear(process)
                 self._set_state(process, ProcessState.STOPPED if self._stopping else ProcessState.PENDING)
 
@@ -422,6 +430,7 @@ class ProcessTree:
 
     def _start(self, process: _Process, now: float) -> None:
         process.starts += 1
+        process.starts_after_crashes += process.has_crashed
         process.started_at = now
         process.has_reported_wait = False
         self._set_state(process, ProcessState.STARTING)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from connserver import telemetry
-from connserver.runtime.process import MEMORY_LIMIT_STATUS, RESTART_STATUS
+from connserver.runtime.process import FAULT_STATUS, MEMORY_LIMIT_STATUS
 
 log = telemetry.get_logger(__name__)
 
@@ -74,7 +74,7 @@ def end(error: BaseException | None) -> None:
     """Exit this process at once, so that it is restarted."""
     what = "the worker ran out of memory" if isinstance(error, MemoryError) else "of the exception above"
     log.error("worker.ends", reason=f"{what}: the next worker continues from the log")
-    exit_process(MEMORY_LIMIT_STATUS if isinstance(error, MemoryError) else RESTART_STATUS)
+    exit_process(MEMORY_LIMIT_STATUS if isinstance(error, MemoryError) else FAULT_STATUS)
 
 
 exit_process = os._exit

@@ -111,7 +111,8 @@ class ProcessRecord(Row):
     """A process as its supervisor sees it.
 
     `state` is "starting", "ready", "stopped", "failed" or "backoff". `last_end` describes how the previous
-    run ended, if it failed. `reason_code` identifies a `reason` that programs must recognize.
+    run ended, if it failed. `reason_code` identifies a `reason` that programs must recognize. `crashes`
+    counts the `restarts` that followed an unplanned end.
     """
 
     node: Text
@@ -124,6 +125,7 @@ class ProcessRecord(Row):
     reason: Text
     last_end: Text = ""
     reason_code: Text = ""
+    crashes: int | None = None
 
 
 class OperationRecord(Row):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.cluster.activity_page import ActivityReader, Source, activity_page_path
 from connserver.protocol.ids import GroupId
-from connserver.runtime.process import MEMORY_LIMIT_STATUS, RESTART_STATUS
+from connserver.runtime.process import FAULT_STATUS, MEMORY_LIMIT_STATUS, RESTART_STATUS
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.server import Gateway
 from partition.process.half_done import end_after_exceptions
@@ -91,7 +91,7 @@ class Seat(ProcessSeat):
 
     def _ended(self, process: Process, status: int) -> None:
         self._world.note(f"{process.name} ended with {status}")
-        asks_for_restart = status in (RESTART_STATUS, MEMORY_LIMIT_STATUS)
+        asks_for_restart = status in (RESTART_STATUS, FAULT_STATUS, MEMORY_LIMIT_STATUS)
         self._world.coverage["worker_began_anew" if asks_for_restart else "worker_ended"] += 1
         if status and not asks_for_restart:
             self._world.checkers.violation(f"{process.name} ended with status {status}")

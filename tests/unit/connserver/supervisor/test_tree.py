@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from connserver.cluster.states import FORK_SERVER, STORAGE
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from connserver.runtime.process import FAULT_STATUS
 from connserver.supervisor.events import (
     LACKS_MEMORY,
     AllStopped,
@@ -126,6 +127,41 @@ def spawned(effects: list[SupervisorEffect]) -> list[str]:
 
 def signalled(effects: list[SupervisorEffect]) -> list[tuple[str, bool]]:
     return [(effect.name, effect.hard) for effect in effects if isinstance(effect, Signal)]
+
+
+@pytest.mark.parametrize(
+    ("is_stopped", "details", "crashes"),
+    [
+        (True, {}, 0),
+        (False, {"restart_requested": True}, 0),
+        (False, {}, 1),
+        (False, {"in_handler": True}, 1),
+        (False, {"restart_requested": True, "out_of_memory": True}, 1),
+        (False, {"restart_requested": True, "status": FAULT_STATUS}, 1),
+    ],
+)
+def test_only_restarts_after_unplanned_ends_are_crashes(running, is_stopped, details, crashes) -> None:
+    def counts() -> tuple[int, int | None]:
+        return next((each.restarts, each.crashes) for each in running.tree.records() if each.name == "w0")
+
+    if is_stopped:
+        running.handle(RestartRequested(("w0",)))
+    running.handle(Exited("w0", running.pids["w0"], "ended", **details))
+    running.wait(1)
+    assert counts() == (1, crashes)
+    running.start("w0")
+    running.request_restart("w0")
+    assert counts() == (2, crashes)
+
+
+@pytest.mark.parametrize("is_planned", [True, False])
+def test_processes_that_end_with_the_fork_server_have_crashed_if_it_has(running, is_planned) -> None:
+    if is_planned:
+        running.handle(RestartRequested((FORK_SERVER,)))
+    running.crash(FORK_SERVER)
+    running.wait(1)
+    running.start(FORK_SERVER)
+    assert {(each.restarts, each.crashes) for each in running.tree.records()} == {(1, int(not is_planned))}
 
 
 class TestMemoryShortage:

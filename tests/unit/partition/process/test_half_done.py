@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from connserver import telemetry
-from connserver.runtime.process import MEMORY_LIMIT_STATUS, RESTART_STATUS
+from connserver.runtime.process import FAULT_STATUS, MEMORY_LIMIT_STATUS
 from partition.process import half_done
 
 
@@ -26,7 +26,7 @@ def ends(monkeypatch: pytest.MonkeyPatch) -> Ends:
     return found
 
 
-EXIT = f"exit {RESTART_STATUS}"
+EXIT = f"exit {FAULT_STATUS}"
 NO_MEMORY = f"exit {MEMORY_LIMIT_STATUS}"
 
 
