@@ -39,6 +39,8 @@ class Change:
     after: Image | None
     masking: Masking = field(default_factory=Masking, compare=False, repr=False)
     stored_as: int = 0
+    is_operator: bool = False
+    """Whether `user` names an operator. A player can have the same name."""
 
     @property
     def key(self) -> tuple[int, ...]:

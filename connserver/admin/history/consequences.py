@@ -80,10 +80,14 @@ def find_consequences(
 def last_actions(
     history: HistoryReader, user: int, since: datetime | None, limit: int
 ) -> tuple[list[Change], bool]:
-    """Return all changes of a user's last actions and their consequences, and whether there are more."""
-    actions = history.actions_of(user, since or EARLIEST, limit + 1, include_penalties=True)
-    found = find_consequences(history, actions[:limit], limit)
-    changes = history.changes_by({*actions[:limit], *found.roots})
+    """Return the changes of a user's last actions and their consequences, and whether there are more.
+
+    Timers, the only system objects in the history, are left out. What their runs have changed is not.
+    """
+    actions = history.actions_of(user, since or EARLIEST, limit + 1, include_penalties=True, timers=False)
+    roots = {*actions[:limit], *history.actions_of(user, since or EARLIEST, limit)}
+    found = find_consequences(history, roots, max(limit, len(roots)))
+    changes = [change for change in history.changes_by({*roots, *found.roots}) if change.kind != TIMER]
     return history.lineage.attributed(changes), len(actions) > limit or bool(found.unfollowed)
 
 

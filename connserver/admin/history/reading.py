@@ -49,10 +49,11 @@ ARCHIVE_TIMEOUT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.05
 MAX_OTHERS: Final = 20
 """The maximum number of changes by other actions that `changes_by` collects for each object."""
-READ_ACTIONS: Final = """
+READ_ACTIONS: Final = f"""
 SELECT DISTINCT action FROM history
 WHERE action >= %(since)s AND round <= %(round)s
     AND (oid = ANY(%(own)s) OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
+    AND (%(timers)s OR (kind <> '{TIMER}' AND called <> 'ctx.timer'))
 ORDER BY action DESC LIMIT %(limit)s
 """
 READ_PAYMENTS: Final = f"""
@@ -212,17 +213,18 @@ class HistoryReader(StoredHistory):
             raise ClusterError(f"the history begins at {start.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC")
 
     def actions_of(
-        self, user: int, since: datetime, limit: int, *, include_penalties: bool = False
+        self, user: int, since: datetime, limit: int, *, include_penalties: bool = False, timers: bool = True
     ) -> list[UUID]:
         """Return a user's last actions, and those that changed the user's object, newest first.
 
         `include_penalties` adds the actions of moderators. An undo leaves them out, because it would
-        otherwise lift a cheater's ban.
+        otherwise lift a cheater's ban. Without `timers`, actions that changed only timers are left out.
         """
         first = first_action(since)
         own = [to_bigint(oid) for oid in (user, *(self._conduct_of(user) if include_penalties else ()))]
         arguments = {
             "user": to_bigint(user), "own": own, "since": first, "limit": limit, "round": self._round,
+            "timers": timers,
         }  # fmt: skip
         return [action for (action,) in self._connection.execute(READ_ACTIONS, arguments)]
 

@@ -28,6 +28,7 @@ class ChangeRow(AdminRecord):
     at: str
     by: str
     """The user or operator who caused it; "" for the server."""
+    is_operator: bool
     called: str
     action: str
     oid: str
@@ -93,6 +94,7 @@ def change_row(change: Change) -> ChangeRow:
     return ChangeRow(
         at=f"{format_time(change.at)}Z".replace(" ", "T"),
         by=change.user,
+        is_operator=change.is_operator,
         called=change.called,
         action=str(change.action),
         oid=format_oid(change.oid),

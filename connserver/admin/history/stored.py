@@ -21,6 +21,7 @@ from connserver.protocol.ids import (
     format_oid,
     from_bigint,
     local_of,
+    named_id,
     object_id,
     partition_of,
     to_bigint,
@@ -28,14 +29,16 @@ from connserver.protocol.ids import (
 from connserver.storage.awaited_history import is_awaited
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import stored_groups
-from partition.interface.history import StoredState, former_state
-from partition.interface.objects import TIMER
+from partition.interface.history import OPERATOR, StoredState, former_state
+from partition.interface.objects import TIMER, USER
 from partition.interface.worlds import HANDOVER, body_id, locator_id
 
 LATEST: Final = (1 << 63) - 1
 """An archive round that is later than all others."""
 PAGE_ROWS: Final = 500
-COLUMNS: Final = "oid, op, number, action, depth, at, user_name, called, kind, schema, former, patch"
+COLUMNS: Final = (
+    "oid, op, number, action, depth, at, user_oid, user_name, called, kind, schema, former, patch"
+)
 READ_IMAGE: Final = """
 SELECT kind, schema, data FROM (
     SELECT round, kind, schema, data FROM newer WHERE oid = %(oid)s AND round <= %(round)s
@@ -151,11 +154,12 @@ class StoredHistory:
                 READ_CHANGES, (to_bigint(oid), *position, self._round, PAGE_ROWS)
             ).fetchall()
             for row in rows:
-                _, op, number, action, depth, at, user, called, *stored = row
+                _, op, number, action, depth, at, user_oid, user, called, *stored = row
                 if at < start:
                     return
                 position = op, number
                 before = _state_before(oid, at, after, StoredState(*stored))
+                is_player = from_bigint(user_oid) == named_id(USER, user)
                 yield Change(
                     oid=oid,
                     position=position,
@@ -167,6 +171,7 @@ class StoredHistory:
                     before=before,
                     after=after,
                     masking=self.declarations.masking,
+                    is_operator=user.startswith(OPERATOR.name) and not is_player,
                 )
                 after = before
             if len(rows) < PAGE_ROWS:
