@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
+import sys
 from typing import Final
 
 import click
 
-from connserver.admin.ledger import assign_payment, list_entries
+from connserver.admin.ledger import LedgerEntry, assign_payment, list_entries
 from connserver.admin.times import iso_time
 from connserver.cli.find import admin
 from connserver.cli.game_data.user_argument import choose_user, login_option
 from connserver.cli.output import ChangingText, Column, console, echo, json_option, print_json, record_table
-from connserver.cluster.admin_api.ledger import LedgerRow
-from connserver.limits import ADMIN_ROWS
 
-COLUMNS: Final[list[Column[LedgerRow]]] = [
+COLUMNS: Final[list[Column[LedgerEntry]]] = [
     ("id", lambda entry: entry.id),
     ("time", lambda entry: iso_time(int(entry.at))),
     ("type", lambda entry: f"{entry.type}:{entry.source}"),
     ("for", lambda entry: entry.object_name or entry.object),
-    ("reference", lambda entry: entry.reference),
+    ("what", lambda entry: entry.summary),
     ("state", lambda entry: f"{entry.state}: {entry.problem}" if entry.problem else entry.state),
     ("delivered", lambda entry: entry.delivered),
 ]
@@ -56,14 +54,9 @@ def list_command(context: click.Context, search: str, user: str, is_login: bool,
     progress = ChangingText()
     with admin(context) as cluster:
         user = user and choose_user(cluster, user, is_login=is_login)
-        page = list_entries(cluster, search, user, limit=ADMIN_ROWS)
-        entries = page.entries
-        while page.next:
-            progress.show(f"reading the ledger: {len(entries):,} entries found")
-            page = list_entries.function(cluster, search, user, page.next, ADMIN_ROWS)
-            entries += page.entries
+        progress.show("reading the ledger")
+        entries = list_entries(cluster, search, user, limit=sys.maxsize).entries[::-1]
     progress.show("")
-    entries.sort(key=attrgetter("at"))
     if as_json:
         print_json({"entries": entries})
     elif entries:

@@ -48,7 +48,7 @@ def _list_entries(request: ledger.ListLedger, group: Group, now: float) -> ledge
     """A cursor is an index into KINDS, followed by the last id that was examined."""
     index = min(int(request.after[:1] or 0), len(KINDS) - 1)
     after = parse_oid(request.after[1:]) if request.after[1:] else -1
-    count = EXAMINED_SETTLED if KINDS[index] == SETTLED else EXAMINED_ENTRIES
+    count = EXAMINED_ENTRIES if request.search and KINDS[index] != SETTLED else EXAMINED_SETTLED
     images = _candidates(request, group, KINDS[index], after, count)
     rows = []
     for oid, entry in entries_in(images):
@@ -70,7 +70,7 @@ def _candidates(request: ledger.ListLedger, group: Group, kind: str, after: int,
 
 
 def _matches(request: ledger.ListLedger, entry: Entry) -> bool:
-    if entry.state == "erased":
+    if entry.state == "erased" or not request.since <= entry.at <= request.until:
         return False
     if request.user and entry.target != named_id(USER, request.user):
         return False
