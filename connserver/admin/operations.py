@@ -108,6 +108,7 @@ class Operation(Generic[P, ResultT]):
     in_console: bool
     function: Callable[Concatenate[Admin, P], ResultT]
     console_check: Callable[..., None] | None = None
+    audits_result: str = ""
 
     def __post_init__(self) -> None:
         if self.role == VIEWER and self.effect is not Effect.READS:
@@ -122,7 +123,10 @@ class Operation(Generic[P, ResultT]):
             if name in passed and passed[name] != parameter.default
         }
         with audited(admin, self.name, self.role, arguments):
-            return self.function(admin, *args, **kwargs)
+            result = self.function(admin, *args, **kwargs)
+            if self.audits_result:
+                arguments[self.audits_result] = getattr(result, self.audits_result)
+            return result
 
 
 _OPERATIONS: dict[str, Operation[..., object]] = {}
@@ -135,17 +139,19 @@ def operation(
     *,
     in_console: bool = True,
     console_check: Callable[..., None] | None = None,
+    audits_result: str = "",
 ) -> Callable[[Callable[Concatenate[Admin, P], ResultT]], Operation[P, ResultT]]:
     """Declare an operation. With `in_console=False`, only the command line offers it.
 
     The console passes the arguments of a long operation to `console_check` before it starts the job. The
-    check rejects them by raising ValueError.
+    check rejects them by raising ValueError. The audit log has the result's field `audits_result` in place of
+    the argument with that name.
     """
 
     def declare(function: Callable[Concatenate[Admin, P], ResultT]) -> Operation[P, ResultT]:
         if name in _OPERATIONS:
             raise ValueError(f"operation {name} is declared twice; give one of them another name")
-        declared = Operation(name, role, effect, in_console, function, console_check)
+        declared = Operation(name, role, effect, in_console, function, console_check, audits_result)
         _OPERATIONS[name] = declared
         return declared
 

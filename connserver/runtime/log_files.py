@@ -101,7 +101,7 @@ def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
     traceback, a line has the first line of the `exception`.
     """
     key, value = ("incident", incident) if incident else ("event", INCIDENT_EVENT)
-    matches = [match for path in folder.glob("*.log") for match in islice(_search(path, key, value), limit)]
+    matches = [line for path in folder.glob("*.log") for line in islice(search_log(path, key, value), limit)]
     matches.reverse()  # lines with the same time stay in their order
     matches.sort(key=lambda fields: str(fields["time"]))
     if not incident:
@@ -111,13 +111,13 @@ def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
     return matches[-limit:]
 
 
-def _search(path: Path, key: str, value: str) -> Iterator[LogFields]:
+def search_log(path: Path, key: str, value: str, tail_bytes: int = TAIL_BYTES) -> Iterator[LogFields]:
     """Yield the recent lines whose field `key` has this value, newest first.
 
     Only lines that contain the value are decoded, because the console calls this often.
     """
     with open(path, "rb", opener=system.open_descriptor) as stream:
-        stream.seek(max(0, path.stat().st_size - TAIL_BYTES))
+        stream.seek(max(0, path.stat().st_size - tail_bytes))
         data = stream.read()
     start = len(data)
     while (position := data.rfind(value.encode(), 0, start)) >= 0:

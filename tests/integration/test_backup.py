@@ -21,6 +21,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from connserver.admin.backup.listing import list_backups
 from connserver.admin.backup.origin import read_origin
 from connserver.admin.backup.write import WrittenBackup, dump_database, write_backup
 from connserver.admin.client import Admin
@@ -338,6 +339,20 @@ def test_a_backup_of_an_earlier_version_is_restored(postgres: str, tmp_path: Pat
 def back_up(config: ClusterConfig, target: Path | str) -> WrittenBackup:
     with Admin(config, Locations(config), lazy=True) as admin:
         return write_backup(admin, str(target), progress=TerminalProgress())
+
+
+def test_a_backup_into_a_relative_directory_is_listed(
+    postgres: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("saved").mkdir()
+    with new_world(postgres) as (_, config):
+        assert Locations(config).cluster_dir.is_dir()
+        ensure_schema(postgres, "test", 2)
+        back_up(config, "saved")
+        (file,) = (tmp_path / "saved").iterdir()
+        listed = list_backups("", config).files
+    assert [(each.file, each.bytes) for each in listed] == [(str(file), file.stat().st_size)]
 
 
 def test_backup_overwrites_only_backup_files(

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import os
+import sys
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from connserver.admin.backup.branches import Branch, find_branches
 from connserver.admin.backup.names import ID_CHARS
@@ -14,6 +20,7 @@ from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError
+from connserver.runtime.log_files import search_log
 from connserver.util.accounts import acting_as
 
 if TYPE_CHECKING:
@@ -42,6 +49,15 @@ class ListedMark(AdminRecord):
     code: str = ""
 
 
+class BackupFile(AdminRecord):
+    """A backup that an operator has written. `bytes` is None if this account may not look at the file."""
+
+    file: str
+    time: float
+    bytes: int | None
+    operator: str
+
+
 class RestorePoints(AdminRecord):
     """Periods and marks, oldest first. With `needs_cluster_id`, they have no single line of descent.
 
@@ -55,14 +71,15 @@ class RestorePoints(AdminRecord):
     branches: tuple[Branch, ...] = ()
     locations: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    files: tuple[BackupFile, ...] = ()
 
 
 @operation("backup.list", VIEWER, Effect.READS)
 def list_local_backups(admin: Admin) -> RestorePoints:
-    """List this machine's scheduled backups. The console's users cannot name another source."""
+    """List this machine's backups. The console's users cannot name another source."""
     from connserver.admin.backup.sources import OWN_BACKUPS, Sources
 
-    return _list(Sources([OWN_BACKUPS], admin.config, ignore))
+    return replace(_list(Sources([OWN_BACKUPS], admin.config, ignore)), files=(*_files(admin.config),))
 
 
 def list_backups(
@@ -75,7 +92,29 @@ def list_backups(
     if source or config is None:
         return _list(Sources([source], config, show), cluster_id)
     with acting_as(Locations(config).owner):  # that account can edit rclone's configuration
-        return _list(Sources(own_sources(config), config, show), cluster_id, stored_cluster_id(config))
+        points = _list(Sources(own_sources(config), config, show), cluster_id, stored_cluster_id(config))
+    return replace(points, files=(*_files(config),))
+
+
+def _files(config: ClusterConfig) -> Iterator[BackupFile]:
+    """Yield the backups in the audit log that still exist, newest first."""
+    entries: dict[str, dict[str, Any]] = {}
+    # `Locations.log_dir` would create the folder, which commands take as a sign that game data exists.
+    for log in sorted((config.local.state_dir / config.cluster.name).glob("log/operators.log*")):
+        lines: Iterator[dict[str, Any]] = search_log(log, "operation", "backup", sys.maxsize)
+        for entry in lines:
+            if not entry["error"]:
+                entries.setdefault(entry["arguments"]["file"], entry)
+    for file, entry in entries.items():
+        if not Path(file).is_absolute() or os.path.isdir(file):  # noqa: PTH112 - False without permission
+            continue  # 0.9.0 has recorded what the operator typed
+        try:
+            size = Path(file).stat().st_size
+        except PermissionError:
+            size = None
+        except OSError:
+            continue
+        yield BackupFile(file, datetime.fromisoformat(entry["time"]).timestamp(), size, entry["operator"])
 
 
 def _list(listed: Sources, cluster_id: str = "", present_id: str = "") -> RestorePoints:

@@ -65,7 +65,7 @@ def _require_absolute_path(file: str, **options: bool) -> None:
         raise ValueError(f"`file` must be an absolute path on the console's machine, such as {example}")
 
 
-@operation("backup", OPERATOR, Effect.CHANGES, console_check=_require_absolute_path)
+@operation("backup", OPERATOR, Effect.CHANGES, console_check=_require_absolute_path, audits_result="file")
 def write_backup(
     admin: Admin, file: Name, *, history: bool = False, web_files: bool = True, progress: Progress
 ) -> WrittenBackup:
@@ -131,7 +131,7 @@ def write_backup(
         size = replaced_bytes(path, locations.storage_dir, progress.show)
     return WrittenBackup(
         name,
-        str(path),
+        str(path.parent.resolve() / path.name),
         complete=not (is_online or has_peers),
         as_of=as_of,
         replaced_bytes=size,
