@@ -140,6 +140,7 @@ def _with_primary(current: WorkerReport, active: ActivePrimary, *, is_refilling:
         busy_percent=workload.utilization.percent,
         is_busy=workload.utilization.is_busy,
         hot_spot=workload.hot_spot,
+        players_online=len(group.sessions.online),
     )
 
 

@@ -137,7 +137,7 @@ class Primary:
         self._drain: Drain | None = None
         self._encoder = EntryEncoder()
         self._loop: Loop = loop
-        self._streams = streams
+        self.streams = streams
         self._view = view
         self._archive = archive
         self._intake = intake
@@ -191,7 +191,7 @@ class Primary:
 
     def hears(self, identity: bytes) -> None:
         """Record that a chunk of a long message from a gateway or another worker has arrived."""
-        self._streams.hears(identity, self._loop.time())
+        self.streams.hears(identity, self._loop.time())
 
     def receive(self, identity: bytes, message: Any) -> None:
         """Handle a message from a gateway or another worker.
@@ -203,13 +203,13 @@ class Primary:
             return
         now = self._loop.time()
         if self._splits.pending is not None and isinstance(message, WORK):
-            self._streams.acknowledged_by(identity, message, now)
+            self.streams.acknowledged_by(identity, message, now)
             return
         if isinstance(message, OpenStream):
             # Behind the previous stream's requests, so that none of them starts while its copy is on its way.
             self._slices.execute(partial(self._open, identity, message))
             return
-        work = self._streams.receive(identity, message, now)
+        work = self.streams.receive(identity, message, now)
         if work is None:
             if self._gateways.resending and not self._slices:
                 self._gateways.end_resending(self._requests.needs)
@@ -224,7 +224,7 @@ class Primary:
         if self.queue.overloaded:
             refusals, items = self._intake.refuse(stream.boot, items, resent)
             # Refusals do not depend on executed entries, so they are sent at once.
-            self._streams.outputs(refusals, self._view, self.queue.commit, now)
+            self.streams.outputs(refusals, self._view, self.queue.commit, now)
         runs_before = self.group.dispatcher.runs
         size_before = self.group.turn.size
         self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn, resent))
@@ -252,12 +252,12 @@ class Primary:
             self._flush.mark()
 
     def _set_reading(self, reading: bool) -> None:
-        self._streams.set_reading(reading, self._loop.time())
+        self.streams.set_reading(reading, self._loop.time())
         self._set_socket_reading(reading)
 
     def _outbox_messages(self, stream: InboundStream, items: OutboxBatch) -> None:
         if self.queue.overloaded or self.group.splitter.refuses(items.groups):
-            self._streams.close(stream)
+            self.streams.close(stream)
             return
         self.group.rounds.enter(items.round)
         first = next((number for number in items.numbers if number), 0)  # volatile messages have 0
@@ -271,7 +271,7 @@ class Primary:
     def _open(self, identity: bytes, message: OpenStream) -> bool:
         """Open a stream. This is a `SlicedInput`, whose result says that it has finished."""
         now = self._loop.time()
-        if (stream := self._streams.open(identity, message, now)) is not None:
+        if (stream := self.streams.open(identity, message, now)) is not None:
             self._opened(stream, message, now)
         return True
 
@@ -442,7 +442,7 @@ class Primary:
             self._log.request_barrier(token)
         self._release_all(self.queue.ready())
         for outputs in self._early_outputs.take(now):
-            self._streams.outputs(outputs, self._view, self.queue.commit, now)
+            self.streams.outputs(outputs, self._view, self.queue.commit, now)
         self._intake.arrivals_s = 0.0
         if self._requests.windows.in_flight:
             self._requests.unblock()
@@ -496,18 +496,18 @@ class Primary:
 
     def _release(self, turn: Turn, op: int, outbox_messages: OutboxByGroup, now: float) -> None:
         for batch in turn.outputs:  # first, because clients are waiting for them
-            self._streams.outputs(batch, self._view, op, now)
+            self.streams.outputs(batch, self._view, op, now)
         if turn.entry is not None:
             self._archive.add(op, turn.entry.images, causes_of(turn.entry))
             for boot in self._gateways.committed(op, turn.entry):
                 self.when_active(partial(self._gateways.drop, boot, op))
         self._committed_outbox.release(turn.outbox_messages, op, outbox_messages)
         for serial in turn.opened:
-            self._streams.start_confirming(serial)
+            self.streams.start_confirming(serial)
         for source, upto in turn.confirmations:
             if source == self.group.group:
                 self.outbox_acked(source, upto)
-            self._streams.outbox_acked(source, self.group.group, upto, now, self.group.rounds.present)
+            self.streams.outbox_acked(source, self.group.group, upto, now, self.group.rounds.present)
         for reply in turn.replies:
             self._log.reply(reply)
         if turn.after_commit:
@@ -581,7 +581,7 @@ class Primary:
         self._flush.mark()
 
     def _ask_for_confirmations(self) -> None:
-        self._streams.probe_gateways()
+        self.streams.probe_gateways()
         self._flush.mark()
 
     # --- the end of the grant ---

@@ -83,6 +83,7 @@ def _check_world(admin: Admin, user: str, room: str) -> None:
         players.LimitPlayers(group=0, limit=0),
         players.GetOccupancy(group=home),
         players.ListPlayerObjects(group=home, users=[user], kinds=[]),
+        players.ListUserGateways(group=home, oid=player.oid),
         players.CloseRoom(group=host, room=room),
         players.KickUser(group=home, oid=player.oid),
     ):

@@ -30,6 +30,8 @@ class WorldAdmin(FakeAdmin):
         if group is None:
             if command == "object.list":
                 return self._list_objects(arguments)
+            if "oid" not in arguments:
+                raise Unsupported(f"a TestWorld has no gossip process to answer `{command}`")
             group = self._cluster.group_of(arguments["oid"])
         try:
             result = operate(self._cluster.groups[group], command, arguments, self._cluster.now)

@@ -18,10 +18,12 @@ from connserver.admin.times import iso_time
 from connserver.auth.player_keys import is_player_name
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import StoredObject
+from connserver.cluster.admin_api.players import ListUserGateways
+from connserver.cluster.admin_api.status import GetStatus, NodeEndpoint
 from connserver.cluster.admin_api.worlds import ListZones
 from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError, NotFound
-from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.ids import named_id, parse_oid, partition_of
 
 if TYPE_CHECKING:
     from connserver.admin.history.records import PaymentList
@@ -62,10 +64,20 @@ class AvatarRow(AdminRecord):
     zone: str
 
 
+class PlayerRoute(AdminRecord):
+    """The node of a player's primary, and the gateways of the connected sessions. None means unknown."""
+
+    partition: int
+    group: int
+    node: str | None
+    gateways: list[NodeEndpoint] | None
+
+
 class PlayerDetails(AdminRecord):
     """A player. `name_conflicts`: other players who have chosen this player's login name as a name."""
 
     player: User
+    route: PlayerRoute
     name_conflicts: list[str]
     penalties: list[PenaltyRow]
     identities: list[IdentityRow]
@@ -73,7 +85,7 @@ class PlayerDetails(AdminRecord):
     purchases: list[PurchaseRow]
     avatars: list[AvatarRow]
     problem: str = ""
-    """Why nothing but `player` could be read, if so."""
+    """Why nothing but `player` and `route` could be read, if so."""
     refusals: list[PurchaseRow] = []
     """The latest receipts that got no purchase record."""
 
@@ -82,12 +94,14 @@ class PlayerDetails(AdminRecord):
 def show_user(admin: Admin, user: Name) -> PlayerDetails:
     """Describe a player's penalties, identities, purchases and avatars. Raises NotFound."""
     player = get_user(admin, user)
+    route = _read_route(admin, player)
     try:
-        return _read_details(admin, player)
+        return _read_details(admin, player, route)
     except ClusterError as error:
         # Moderators must still reach the player's page while another group is down.
         return PlayerDetails(
             player=player,
+            route=route,
             name_conflicts=[],
             penalties=[],
             identities=[],
@@ -112,7 +126,17 @@ def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
     return PaymentList(listed.changes, more, listed.complete_since, is_recorded=True)
 
 
-def _read_details(admin: Admin, player: User) -> PlayerDetails:
+def _read_route(admin: Admin, player: User) -> PlayerRoute:
+    node = gateways = None
+    with suppress(ClusterError):
+        status = admin.call(GetStatus())
+        node = next((group.primary for group in status.groups if group.id == player.group), None)
+        names = admin.call(ListUserGateways(player.group, player.oid)) if player.connected else []
+        gateways = [NodeEndpoint(each.node, each.endpoint) for each in status.gateways if each.name in names]
+    return PlayerRoute(partition_of(parse_oid(player.oid)), player.group, node or None, gateways)
+
+
+def _read_details(admin: Admin, player: User, route: PlayerRoute) -> PlayerDetails:
     kinds = read_part_kinds(admin, player.group)
     conducts, records, deliveries, store_purchases = (
         read_player_objects(admin, [player.user], names)
@@ -124,6 +148,7 @@ def _read_details(admin: Admin, player: User) -> PlayerDetails:
     name_conflicts = [] if is_player_name(player.user) else find_by_chosen_name(admin, kinds, player.user)
     return PlayerDetails(
         player=player,
+        route=route,
         name_conflicts=[name for name in name_conflicts if name != player.user],
         penalties=[row for conduct in conducts for row in _penalties(conduct)],
         identities=[row for record in records for row in _identities(record)],

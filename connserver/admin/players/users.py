@@ -10,9 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Annotated, Final
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
@@ -33,13 +33,14 @@ from connserver.admin.players.tokens import sign_tokens
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.auth.player_keys import is_player_name, player_of
 from connserver.client.keeping import new_key
-from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S, AdminRecord
 from connserver.cluster.admin_api.objects import GetObject
 from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
+from connserver.cluster.admin_api.status import GetWorkerUsage
 from connserver.errors import ClusterError, NotFound
 from connserver.limits import USER_NAME_CHARS
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.names import RESET_PASSWORD, folded, name_forms, search_form
+from connserver.protocol.names import RESET_PASSWORD, folded, name_forms, search_form, user_name_problem
 
 DAY_S: Final = 86_400
 _parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullmatch
@@ -55,10 +56,17 @@ class User(UserRow):
 
 
 class Users(AdminRecord):
-    """A page of users."""
+    """A page of users. `total` counts all stored users, and is None if a group does not answer."""
 
     users: list[User]
     next: str
+    total: int | None = None
+
+
+class DisplayNames(AdminRecord):
+    """Display names by login name."""
+
+    names: dict[str, str]
 
 
 class GrantedRoles(AdminRecord):
@@ -188,14 +196,47 @@ def _with_names(admin: Admin, kinds: PartKinds, users: list[User]) -> list[User]
     ]
 
 
-@operation("user.list", VIEWER, Effect.READS)
-def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit = 100) -> Users:
-    """Return a page of the stored users.
+@operation("user.names", VIEWER, Effect.READS)
+def display_names(admin: Admin, users: Annotated[list[str], Meta(max_length=200)]) -> DisplayNames:
+    """Return the display names of those of these login names that have one."""
+    # One invalid name would fail the request for its whole group.
+    logins = {user for user in users if not user_name_problem(user)}
+    names = read_names(admin, read_part_kinds(admin), logins).values()
+    return DisplayNames({each.user: each.display_name for each in names if each.display_name})
 
-    A search lists the user with exactly that login name, and then the users whose account names, display
+
+@operation("user.list", VIEWER, Effect.READS)
+def list_users(
+    admin: Admin, search: Text = "", after: Text = "", limit: Limit = 100, online: bool = False
+) -> Users:
+    """Return a page of the stored users, or with `online` of the connected ones."""
+    kinds = read_part_kinds(admin)
+    page = (_list_online if online else _list_stored)(admin, kinds, search, after, limit)
+    with suppress(ClusterError):  # with a timeout, a request does not wait for a failover
+        usages = [admin.call(GetWorkerUsage(group), timeout_s=REPLY_TIMEOUT_S) for group in admin.groups]
+        page = replace(page, total=sum(usage.kinds.get(kinds.user, 0) for usage in usages))
+    return page
+
+
+def _list_online(admin: Admin, kinds: PartKinds, search: str, after: str, limit: int) -> Users:
+    page = read_page(
+        admin, lambda group, last, count: ListUsers(group, after=last, limit=count, online=True), after, limit
+    )
+    # A worker of 0.9.0 lists all its users.
+    users = [User(**asdict(row), group=group) for group, row in page.rows if row.connected]
+    text = search_form(" ".join(search.split()))
+    matches = [
+        user
+        for user in _with_names(admin, kinds, users)
+        if any(text in search_form(name) for name in (user.user, user.account, user.display_name) if name)
+    ]
+    return Users(matches, page.next)
+
+
+def _list_stored(admin: Admin, kinds: PartKinds, search: str, after: str, limit: int) -> Users:
+    """A search lists the user with exactly that login name, and then the users whose account names, display
     names and login names contain the text, in that order.
     """
-    kinds = read_part_kinds(admin)
     users = list[User]()
     if search and not after:
         exact_match = _find_login(admin, search) if len(search) <= USER_NAME_CHARS else None

@@ -76,10 +76,10 @@ def _show_past(
         objects = {stored.oid: stored for stored in past.objects_of(details.player.user)}
         objects |= {avatar.oid: get_object(past, avatar.oid) for avatar in details.avatars}
     if as_json:
-        print_json({**to_document(details), "payments": None, "objects": [*objects.values()]})
+        print_json({**to_document(details), "route": None, "payments": None, "objects": [*objects.values()]})
         return
     for title, text in _describe(details):
-        if title != "client":  # nobody is connected to a backup
+        if title not in ("client", "served by"):  # nobody is connected to a backup
             echo(f"{title:<14}{on_one_line(text)}")
     echo("\nObjects:")
     for stored in objects.values():
@@ -98,6 +98,10 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
         )
     yield "object", player.oid
     yield "client", "connected" if player.connected else "away"
+    route = details.route
+    yield "served by", f"group {route.group} on {route.node or 'no known node'}, partition {route.partition}"
+    for gateway in route.gateways or ():
+        yield "gateway", f"{gateway.endpoint} on {gateway.node}"
     yield "roles", ", ".join(player.roles) or "none"
     if details.problem:
         yield "warning", f"penalties, identities and purchases cannot be read: {details.problem}"

@@ -77,9 +77,12 @@ def user_command() -> None:
     "--after", default="", metavar="NEXT", help="Pagination cursor: the `next` value of the previous page."
 )
 @click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Users per page.")
+@click.option("--online", is_flag=True, help="List only the users who are connected.")
 @json_option
 @click.pass_context
-def list_users_command(context: click.Context, search: str, after: str, limit: int, as_json: bool) -> None:
+def list_users_command(
+    context: click.Context, search: str, after: str, limit: int, online: bool, as_json: bool
+) -> None:
     """List all stored users, online or offline.
 
     Each call returns one page; use --after to get the next.
@@ -89,12 +92,12 @@ def list_users_command(context: click.Context, search: str, after: str, limit: i
       cs-cluster user list --search ann
     """
     with admin(context) as cluster:
-        page = list_users(cluster, search, after, limit)
+        page = list_users(cluster, search, after, limit, online)
         with TerminalProgress() as progress:
-            while search and page.next and len(page.users) < limit:  # a search pauses in a large game
+            while (search or online) and page.next and len(page.users) < limit:  # pages can be short
                 progress.show(f"searching: {counted(len(page.users), 'user')} so far")
-                more = list_users(cluster, search, page.next, limit - len(page.users))
-                page = Users([*page.users, *more.users], more.next)
+                more = list_users(cluster, search, page.next, limit - len(page.users), online)
+                page = Users([*page.users, *more.users], more.next, more.total)
     if as_json:
         print_json(page)
         return

@@ -50,7 +50,10 @@ class UserPage(Page[UserRow]):
 
 
 class ListUsers(Request[UserPage]):
-    """List the users whose names contain `search`, or only the one named `user`."""
+    """List the users whose names contain `search`, or only the one named `user`.
+
+    With `online`, list the connected users instead. Release 0.9.0 ignores that argument.
+    """
 
     command = Command("worker.users", RunsOn.PRIMARY, mutates=False)
     group: int
@@ -58,6 +61,15 @@ class ListUsers(Request[UserPage]):
     search: ShortText = ""
     after: OidCursor = ""
     limit: PageSize | None = None
+    online: bool = False
+
+
+class ListUserGateways(Request[list[str]]):
+    """List the names of the gateways to which a user's sessions are connected."""
+
+    command = Command("worker.user_gateways", RunsOn.PRIMARY, mutates=False)
+    group: int
+    oid: Oid
 
 
 class PlayerObjects(AdminRecord):

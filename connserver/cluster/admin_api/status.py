@@ -84,9 +84,11 @@ class ProcessSummary(AdminRecord):
     state: ProcessStateName
     restarts: int
     endpoint: str
+    crashes: int | None = fallback(None)
+    """The restarts that followed an unplanned end; None if unknown."""
 
 
-class ProcessStatus(ProcessSummary):
+class ProcessStatus(ProcessSummary, kw_only=True):
     """A process in the full status."""
 
     reason: str
@@ -159,6 +161,8 @@ class GroupSummary(AdminRecord):
     waits: list[WaitStatus] = fallback([])
     busy_percent: int | None = fallback(None)
     """The part of the last seconds in which its primary was not idle; None if unknown."""
+    players_online: int | None = fallback(None)
+    """The players who have a connected session; None if unknown."""
 
 
 class GroupStatus(GroupSummary, kw_only=True):

@@ -175,6 +175,7 @@ class WorkerRecord(Row):
     * `checkpoint_error`: why it has failed to write a checkpoint that it needs, or "".
     * `plugin_changes`: the records in a primary's plugin set.
     * `player_limit`: the game's limit. With one, a primary counts its `players` and `waiting_logins`.
+    * `players_online`: a primary's players who have a connected session.
     """
 
     group: Number
@@ -212,6 +213,7 @@ class WorkerRecord(Row):
     player_limit: Number = 0
     players: Number = 0
     waiting_logins: Number = 0
+    players_online: Number | None = None
 
 
 class AlertRecord(Row):

@@ -132,6 +132,7 @@ class WorkerReport(Row, tag=32):
     player_limit: Number = 0
     players: Number = 0
     waiting_logins: Number = 0
+    players_online: Number | None = None
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

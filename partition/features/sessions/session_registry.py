@@ -58,6 +58,8 @@ class SessionRegistry:
         """Client sessions, ordered by their latest login."""
         self._client_sessions = Counter[int]()
         """By user, the number of sessions other than those of bots."""
+        self.online: set[int] = set()
+        """The users who have a session that is bound to a connection."""
         self._disconnected: dict[int, Session] = {}
         self._bots: dict[int, Session] = {}
         self.granted_roles: dict[int, frozenset[str]] = {}
@@ -129,6 +131,7 @@ class SessionRegistry:
             self._disconnected[session.oid] = session
         else:
             self._by_binding[session.binding] = session
+            self.online.add(session.user)
 
     # --- lookup ---
 
@@ -369,7 +372,7 @@ class SessionRegistry:
         """Unbind a session from its closed connection, and start its resume window."""
         self._unbind(session)
         # A reloaded page disconnects before its successor logs in.
-        is_other_tab = any(other.binding is not None for other in self.of_user(session.user))
+        is_other_tab = session.user in self.online
         session.spared_until = self.turn.now + OTHER_TAB_S if is_other_tab else 0.0
         session.expires = self.turn.now + self._window_s
         self._disconnected.pop(session.oid, None)  # they are ordered by their expiry
@@ -424,6 +427,7 @@ class SessionRegistry:
         session.binding = binding
         session.expires = session.retry_by = 0.0
         self._by_binding[binding] = session
+        self.online.add(session.user)
         self._write(session)
 
     def _unbind(self, session: Session) -> None:
@@ -431,6 +435,8 @@ class SessionRegistry:
             self.unbinding.emit(session)
             self._by_binding.pop(session.binding, None)
             session.binding = None
+            if all(other.binding is None for other in self.of_user(session.user)):
+                self.online.discard(session.user)
 
     # --- rooms and events ---
 
@@ -553,6 +559,7 @@ class SessionRegistry:
     def check_invariants(self) -> None:
         """The indexes agree, and every session is connected, disconnected or a bot's."""
         assert self._client_sessions == Counter(session.user for session in self._by_login.values())
+        assert self.online == {session.user for session in self._by_binding.values()}
         for session in self._by_oid.values():
             disconnected = session.binding is None and not session.bot
             assert disconnected == (session.oid in self._disconnected), session

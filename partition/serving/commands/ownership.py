@@ -38,7 +38,7 @@ def _addressed_objects(request: Request[object]) -> list[int]:
         case (
             objects.GetObject() | objects.GetTransients() | objects.DeleteObject() | objects.CallMethod()
             | objects.CallMethodIfExists() | objects.RetryCall() | objects.AbandonJob() | players.KickUser()
-            | ledger.AssignPayment()
+            | ledger.AssignPayment() | players.ListUserGateways()
         ):  # fmt: skip
             return [parse_oid(request.oid)]
         case objects.PutObject() if request.oid or request.near:

@@ -50,6 +50,13 @@ def test_values_of_the_whole_group_are_only_in_its_first_row(print_status: Print
     ]
 
 
+def test_the_players_of_all_groups_are_added_up(print_status: PrintStatus) -> None:
+    groups = [group_status(number, players_online=count) for number, count in enumerate((1_000, 5, None))]
+    assert "1,005 players online" in print_status(groups=groups[:2])
+    assert "at least 1,005 players online" in print_status(groups=groups)
+    assert not any("online" in line for line in print_status(groups=groups[2:]))
+
+
 def test_a_group_without_replicas_has_a_row(print_status: PrintStatus) -> None:
     assert print_status(groups=[group_status(2, [])])[-1] == "2|0–65535|ready|0|none yet|7|6"
 

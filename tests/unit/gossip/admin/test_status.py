@@ -37,9 +37,9 @@ def mesh() -> Mesh:
     for index, name in enumerate(mesh.names):
         for group in range(mesh.groups):
             identity = b"worker:%d:%d" % (group, 10_000 * (index + 1) + group)
-            mesh.report(name, identity, 20, 17, plugins=[PLUGIN_ROW])
+            mesh.report(name, identity, 20, 17, plugins=[PLUGIN_ROW], players_online=10 * index + group)
     table = [
-        ProcessRecord(name, role, f"{prefix}-{name}{suffix}", 50, "ready", 1, "ipc://x", "")
+        ProcessRecord(name, role, f"{prefix}-{name}{suffix}", 50, "ready", 1, "ipc://x", "", crashes=0)
         for name in mesh.names
         for role, prefix, suffix in (("worker", "w", "-0"), ("gossip", "g", ""))
     ]
@@ -83,6 +83,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "state": "ready",
         "restarts": 1,
         "endpoint": "ipc://x",
+        "crashes": 0,
     }
     assert [row["name"] for row in status["processes"]] == [
         f"{prefix}-{name}{suffix}" for name in mesh.names for prefix, suffix in (("g", ""), ("w", "-0"))
@@ -103,6 +104,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "archived": 17,
         "moving_to": [],
         "busy_percent": None,
+        "players_online": 11,
     }
     assert status["storage"] == {"state": "ok", "lag_ops": 12, "node": ""}
     json.dumps(status)

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from connserver.cluster.activity_page import ActivityReader
+from connserver.cluster.admin_api.players import ListUserGateways
 from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import (
@@ -27,7 +28,7 @@ from connserver.cluster.messages import (
     StreamResend,
 )
 from connserver.errors import TRY_AGAIN
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import unpack
 from partition.features.sessions.missed_outputs import MISSED
 from partition.kernel.suspects import Suspects
@@ -610,6 +611,20 @@ def test_a_call_of_another_group_that_was_running_in_two_crashes_is_not_run(
     second.loop.run()
     second.commit()
     assert [row["method"] for row in second.quarantine.describe()] == ["counting.note"], "but the next one"
+
+
+def test_the_gateways_of_a_user_are_listed_without_a_commit(primary: PrimaryHarness) -> None:
+    def gateways_of(user: str) -> object:
+        arguments = {"oid": format_oid(named_id("user", user))}
+        request = AdminRequest(1, ListUserGateways.command.name, arguments)
+        operate_in_turn(primary.worker, primary.quarantine, request, lambda: 1000.0)
+        primary.loop.run()
+        primary.pass_barrier()
+        return primary.log.replies[-1].result
+
+    head = primary.worker.queue.head
+    assert (gateways_of("ann"), gateways_of("bob")) == (["gw-n1-0"], [])
+    assert primary.worker.queue.head == head
 
 
 def test_reported_crashes_are_counted_in_an_entry(primary: PrimaryHarness) -> None:
