@@ -33,15 +33,14 @@ def new_game() -> Plugin:
 
     @plugin.method("game.wait")
     def wait(ctx: Context, me: Player) -> None:
-        # The history stores a change of such a large timer as a patch, which has no kind.
-        ctx.timer("idle").set(grow, after_s=1_000, note="x" * 300)
+        ctx.timer("idle").set(grow, after_s=1_000)
 
     @plugin.method("game.sow")
     def sow(ctx: Context, me: Player) -> None:
-        ctx.timer("grow").set(grow, after_s=5, note="")
+        ctx.timer("grow").set(grow, after_s=5)
 
     @plugin.internal
-    def grow(ctx: Context, me: Player, note: str) -> None:
+    def grow(ctx: Context, me: Player) -> None:
         ctx.objects.create(Field, near=me, crops=1)
 
     return plugin

@@ -53,7 +53,7 @@ READ_ACTIONS: Final = f"""
 SELECT DISTINCT action FROM history
 WHERE action >= %(since)s AND round <= %(round)s
     AND (oid = ANY(%(own)s) OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
-    AND (%(timers)s OR (kind <> '{TIMER}' AND called <> 'ctx.timer'))
+    AND (%(timers)s OR kind <> '{TIMER}')
 ORDER BY action DESC LIMIT %(limit)s
 """
 READ_PAYMENTS: Final = f"""

@@ -33,7 +33,7 @@ from connserver.admin.players.tokens import sign_tokens
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.auth.player_keys import is_player_name, player_of
 from connserver.client.keeping import new_key
-from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S, AdminRecord
+from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.objects import GetObject
 from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
 from connserver.cluster.admin_api.status import GetWorkerUsage
@@ -212,8 +212,8 @@ def list_users(
     """Return a page of the stored users, or with `online` of the connected ones."""
     kinds = read_part_kinds(admin)
     page = (_list_online if online else _list_stored)(admin, kinds, search, after, limit)
-    with suppress(ClusterError):  # with a timeout, a request does not wait for a failover
-        usages = [admin.call(GetWorkerUsage(group), timeout_s=REPLY_TIMEOUT_S) for group in admin.groups]
+    with suppress(ClusterError):
+        usages = [admin.call(GetWorkerUsage(group)) for group in admin.groups]
         page = replace(page, total=sum(usage.kinds.get(kinds.user, 0) for usage in usages))
     return page
 
