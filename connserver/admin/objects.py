@@ -148,18 +148,36 @@ def list_objects(
 @operation("object.put", OPERATOR, Effect.DISRUPTS)
 @stamped
 def put_object(
-    admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
+    admin: Admin,
+    oid: Name,
+    kind: Name,
+    fields: GameFields,
+    near: Name | None = None,
+    based_on: GameFields | None = None,
 ) -> ObjectWritten:
-    """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`."""
-    if oid != "new" and not is_oid(oid):
+    """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`.
+
+    Raises StateChanged unless the fields in `based_on` still have those values.
+    """
+    if based_on is not None:
+        oid = format_oid(resolve_object(admin, oid)[0])
+    elif oid != "new" and not is_oid(oid):
         oid = get_object(admin, oid).oid  # it must exist, because a new object would lack its name
     near = format_oid(resolve_object(admin, near)[0]) if near else ""
     target = "" if oid == "new" else stored_id(admin, parse_oid(oid))
-    operator = admin.operator.name
-    written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near, operator=operator))
+    request = PutObject(kind, fields, oid=target, near=near, operator=admin.operator.name, based_on=based_on)
+    if based_on is not None:  # a worker of 0.9.0 does not compare
+        request.check_basis(_shown_fields(admin, target))
+    written = admin.call(request)
     if not target:
         return written
     return ObjectWritten(format_oid(parse_oid(oid)))  # an entity may be stored under another ID
+
+
+def _shown_fields(admin: Admin, oid: str) -> GameFields | None:
+    with suppress(NotFound):
+        return admin.call(GetObject(oid=oid)).fields | get_transients(admin, oid).fields
+    return None
 
 
 @operation("object.delete", OPERATOR, Effect.DISRUPTS)

@@ -12,7 +12,8 @@ operator's role and the annotations of the arguments. Both write the audit log.
 Keyword-only parameters are not arguments of the operator: the console cannot set them, and they are never
 logged. Use them for callbacks, secrets and bulky values. A long operation takes the keyword-only parameter
 `progress`, and the console then runs it as a background job. An operation that asks before it acts takes a
-callback `approve(plan)`, which raises `Declined` to cancel it.
+callback `approve(plan)`, which raises `Declined` to cancel it. One that replaces what an operator has seen
+takes that as `based_on`, and raises `StateChanged` if it is outdated.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from msgspec import Meta
 import connserver.admin
 from connserver.admin.client import Admin
 from connserver.admin.roles import VIEWER
+from connserver.errors import StateChanged
 from connserver.limits import ADMIN_ROWS
 
 Text: TypeAlias = Annotated[str, Meta(max_length=4_096)]
@@ -190,7 +192,8 @@ def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object])
         is_recorded = False
         raise
     except BaseException as failure:
-        error = str(failure) or "interrupted"
+        # StateChanged quotes fields, which may hold personal data.
+        error = "out of date" if isinstance(failure, StateChanged) else str(failure) or "interrupted"
         raise
     finally:
         if is_recorded:

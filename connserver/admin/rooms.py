@@ -97,11 +97,13 @@ def all_members(admin: Admin, room: str, *, spectators: bool = False) -> Members
 
 @operation("room.close", OPERATOR, Effect.DISRUPTS)
 @stamped
-def close_room(admin: Admin, room: Name) -> ClosedRoom:
-    """Remove all members from a room, and delete its events and state."""
+def close_room(admin: Admin, room: Name, based_on: int | None = None) -> ClosedRoom:
+    """Remove all members from a room, and delete its events and state. `based_on`: its number of members."""
     name = stored_room_name(admin, room)
-    closed = admin.call(CloseRoom(group=admin.groups.of(room_id(name)), room=name))
-    return ClosedRoom(room=name, members=closed.members)
+    request = CloseRoom(group=admin.groups.of(room_id(name)), room=name, based_on=based_on)
+    if based_on is not None:  # a worker of 0.9.0 does not compare
+        request.check_basis(get_room(admin, name).members)
+    return ClosedRoom(room=name, members=admin.call(request).members)
 
 
 def stored_room_name(admin: Admin, room: str) -> str:

@@ -16,7 +16,7 @@ from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
-from connserver.errors import ClusterError
+from connserver.errors import StateChanged
 
 if TYPE_CHECKING:
     from connserver.admin.undo.plan import Plan
@@ -54,7 +54,7 @@ class UndoPlans:
         with self._lock:
             plan = self._plans.pop(number, None)
         if plan is None:
-            raise ClusterError("this undo plan has already been run or has expired; reload the page")
+            raise StateChanged("this undo plan has already been run or has expired; start the undo again")
         return plan
 
 

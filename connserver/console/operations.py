@@ -9,12 +9,11 @@ from functools import cached_property
 from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
 
-import msgspec
-
 from connserver.admin.drill.run import drill
 from connserver.admin.operations import Effect, Limit, Operation, all_operations, operator_parameters
 from connserver.admin.roles import VIEWER
 from connserver.admin.undo.operations import prepare_undo, run_undo
+from connserver.cluster.admin_api.server import parse_argument
 from connserver.console.caller import Caller
 from connserver.console.drilling import start_drill
 from connserver.console.playground import describe_game
@@ -39,23 +38,22 @@ class ConsoleOperation:
         return list(operator_parameters(self.function))
 
     @cached_property
-    def _arguments_type(self) -> type[msgspec.Struct]:
+    def _types(self) -> dict[str, object]:
         parameters = operator_parameters(self.function)
         # Other annotations of the function may name types that are imported only for type checking.
         annotated = SimpleNamespace(__annotations__={name: p.annotation for name, p in parameters.items()})
-        hints = get_type_hints(annotated, inspect.unwrap(self.function).__globals__, include_extras=True)
-        fields: list[Any] = [
-            (name, hints[name])
-            if parameter.default is inspect.Parameter.empty
-            else (name, hints[name], parameter.default)
-            for name, parameter in parameters.items()
-        ]
-        return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True)
+        return get_type_hints(annotated, inspect.unwrap(self.function).__globals__, include_extras=True)
 
     def call(self, caller: Caller, arguments: Mapping[str, object]) -> object:
         """Run it. Raises ValueError if the arguments are invalid, and ClusterError if the cluster refuses."""
-        checked = msgspec.convert(arguments, self._arguments_type)
-        return self.run(caller, **msgspec.structs.asdict(checked))
+        values = {name: each.default for name, each in operator_parameters(self.function).items()}
+        for name, value in arguments.items():
+            if name not in values:
+                raise ValueError(f"{self.name} has no argument {name[:60]!r}")
+            values[name] = parse_argument(name, value, self._types[name])
+        if missing := [name for name, value in values.items() if value is inspect.Parameter.empty]:
+            raise ValueError(f"`{missing[0]}` is required")
+        return self.run(caller, **values)
 
 
 def console_operation(operation: Operation[..., object]) -> ConsoleOperation:

@@ -28,7 +28,7 @@ from connserver.console.access import Access, LoginNeeded
 from connserver.console.caller import Caller, Console
 from connserver.console.operations import DEV_OPERATIONS, OPERATIONS, ConsoleOperation
 from connserver.console.playground import connect_sources
-from connserver.errors import ConnServerError, FeatureOff, NotFound, StalePlan
+from connserver.errors import ConnServerError, FeatureOff, NotFound, StalePlan, StateChanged
 from connserver.protocol.model import unique_map
 from connserver.runtime.web_files import find, media_type
 from connserver.runtime.web_files.site import LIBRARY, LIBRARY_FILE
@@ -154,7 +154,7 @@ class _Handler(WebHandler):
             status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "not_found"}
         except FeatureOff as error:
             status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "off"}
-        except StalePlan as error:
+        except (StalePlan, StateChanged) as error:
             status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "stale"}
         except ConsentMissing as error:
             status = HTTPStatus.CONFLICT

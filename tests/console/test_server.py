@@ -18,6 +18,7 @@ from connserver.console.access import PASS_LIFETIME_S, TOKEN_LIFETIME_S, Access
 from connserver.console.caller import Console
 from connserver.console.operations import OPERATIONS
 from connserver.console.server import ConsoleServer
+from connserver.errors import StateChanged
 from gateway.certificate import server_context
 from tests.support.certificates import issue
 
@@ -205,9 +206,13 @@ def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
     ("name", "given", "words"),
     [
         ("session.list", {"limit": 0}, "limit"),
-        ("session.kick", {}, "user"),
+        ("session.kick", {}, "`user` is required"),
         ("session.kick", {"user": 7}, "user"),
-        ("object.get", {"oid": "ring"}, "object id or KIND:NAME"),
+        ("backup", {"file": ""}, "`file` must be a string of 1 to 4096 characters"),
+        ("user.ban", {"user": "ben", "for_s": -1}, "`for_s` must be a number above 0"),
+        ("user.ban", {"user": "ben", "based_on": {"by": "x"}}, "`based_on` must be a valid ActivePenalty"),
+        ("failover", {"group": -1}, "`group` must be an integer of at least 0"),
+        ("object.put", {"oid": "0:1", "kind": "toy", "fields": []}, "`fields` must be a map"),
         ("backup", {"file": "world.backup"}, "absolute path"),
         ("undo.plan", {"user": "ben"}, "`user` and `since`"),
         ("undo.plan", {"user": "ben", "since": "soon"}, "is not a valid time"),
@@ -217,6 +222,21 @@ def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
 def test_invalid_arguments_are_named(server: ConsoleServer, name: str, given: Any, words: str) -> None:
     status, answer = logged_in(server, OPERATOR).call(name, given)
     assert status == 400 and words in answer["error"], answer
+
+
+def test_an_outdated_change_is_stale_and_its_values_stay_out_of_the_audit_log(
+    server: ConsoleServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(caller: object, /, **arguments: object) -> None:
+        raise StateChanged('the field diary is now "dear diary"')
+
+    monkeypatch.setitem(OPERATIONS, "object.put", replace(OPERATIONS["object.put"], run=refuse))
+    browser = logged_in(server, OPERATOR)
+    given = {"oid": "0:1", "kind": "player", "fields": {"diary": ""}, "based_on": {"diary": "dear me"}}
+    status, answer = browser.call("object.put", given)
+    assert (status, answer["code"]) == (409, "stale") and "dear diary" in answer["error"]
+    assert "dear" not in json.dumps(browser.call("operator.history")[1])
+    assert browser.call("undo.run", {"plan": 1})[1]["code"] == "stale"
 
 
 def test_a_body_that_is_not_a_json_object_is_rejected(server: ConsoleServer) -> None:

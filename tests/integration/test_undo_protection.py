@@ -20,7 +20,7 @@ from connserver.admin.objects import call_object, delete_object
 from connserver.admin.undo.plan import Options, Plan
 from connserver.admin.undo.summary import summarize
 from connserver.cli.game_data.undo import describe_result, print_plan
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StateChanged
 from connserver.protocol.ids import parse_oid, to_bigint
 from connserver.testing import FakeStore
 from partition.archive.purge import HistoryPurge, KindNames
@@ -267,7 +267,7 @@ def test_a_correction_by_staff_is_neither_undone_nor_adjusted(shop: Shop, how: s
     earlier_plan = shop.plan()
     CORRECTIONS[how](shop)
     shop.world.advance(1)
-    with pytest.raises(ClusterError, match="staff changed one of the objects"):
+    with pytest.raises(StateChanged, match="staff changed one of the objects"):
         shop.undos.execute(earlier_plan)
     shop.act("earn", gold=7)
     correction, cheat = shop.plan(counters=frozenset({"gold"})).stays

@@ -13,12 +13,12 @@ from connserver.admin.backup.marks import Marked
 from connserver.admin.nodes.groups import split_group
 from connserver.admin.operations import Declined
 from connserver.admin.plugins import rollout, survey
-from connserver.admin.plugins.change import TakenOver, read_plugin_set
+from connserver.admin.plugins.change import SeenDigests, TakenOver, read_plugin_set, running_plugins
 from connserver.admin.plugins.claims import withdraw_if_unstarted
-from connserver.admin.plugins.operations import detach_plugin, reload_plugin, roll_back_plugin
+from connserver.admin.plugins.operations import check_reload, detach_plugin, reload_plugin, roll_back_plugin
 from connserver.admin.plugins.rollback_target import AmbiguousRollback
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StateChanged
 from tests.simulation.pairs.cluster import Cluster, running_cluster
 from tests.simulation.pairs.releases import GAME, game_folder
 from tests.simulation.swarm.cluster.operator import TracedProgress
@@ -52,6 +52,12 @@ class Game:
 
     def roll_back(self, groups: str = "all", **options):
         return roll_back_plugin(self.cluster.new_admin(), GAME, groups, **options)
+
+    def seen(self) -> SeenDigests:
+        """What a dialog for a rollback shows."""
+        rows = running_plugins(self.cluster.admin, [0, 1])
+        rows = [row for row in rows if row.name == GAME]
+        return {"running": [row.digest for row in rows], "target": rows[0].previous_digest}
 
     @property
     def versions(self) -> list[str]:
@@ -207,3 +213,82 @@ def test_a_mistyped_name_leaves_no_record(game):
         detach_plugin(game.cluster.admin, "gmae")
     ((_, stored),) = game.cluster.world.judge.folded[0].of_kind("cs.plugins")
     assert {each["plugin"] for each in stored["changes"]} == {GAME}
+
+
+@simulated
+def test_a_change_is_refused_if_other_code_runs_than_its_operator_saw(game):
+    seen = game.seen()
+    game.reload("2")
+    for change in (
+        lambda: game.roll_back(based_on=seen | {"target": ""}),
+        lambda: game.reload("0", based_on=seen),
+        lambda: detach_plugin(game.cluster.new_admin(), GAME, based_on=seen | {"target": ""}),
+    ):
+        with pytest.raises(StateChanged, match=r"runs \S*2\S* \(\w{8}\) now; nothing was changed"):
+            change()
+    game.reload("1")
+    with pytest.raises(StateChanged, match=r"would now switch to \S*2"):
+        game.roll_back(based_on=seen)
+    assert game.versions == ["1", "1"] and not game.open_changes
+    game.roll_back(based_on=game.seen())
+    assert game.versions == ["2", "2"]
+
+
+@simulated
+def test_a_canary_that_somebody_has_rolled_back_does_not_return(game):
+    game.reload("2", "1")
+    seen = game.seen() | {"target": ""}
+    game.roll_back()
+    with pytest.raises(StateChanged):
+        game.roll_back(based_on=seen)
+    assert game.versions == ["1", "1"]
+
+
+@simulated
+def test_a_reload_loads_only_the_code_that_was_checked(game):
+    checked = check_reload(game.cluster.new_admin(), GAME, game_folder("2"))
+    seen = game.seen() | {"target": checked.digest}
+    with pytest.raises(StateChanged, match="would now switch to"):
+        game.reload("0", based_on=seen)
+    game.reload("2", based_on=seen)
+    assert game.versions == ["2", "2"]
+
+
+@simulated
+def test_a_reload_between_the_comparison_and_the_claim_is_noticed(game):
+    claim = survey.Survey.claim
+
+    def claim_late(*arguments) -> None:
+        with patch.object(survey.Survey, "claim", claim):
+            if game.versions == ["1", "1"]:
+                game.reload("2")
+        claim(*arguments)
+
+    with patch.object(survey.Survey, "claim", claim_late), pytest.raises(StateChanged):
+        game.roll_back(based_on=game.seen())
+    assert game.versions == ["2", "2"]
+
+
+@simulated
+def test_a_confirmed_change_that_plans_again_accepts_its_own_switches(game):
+    def split_once(text: str) -> None:
+        if text.startswith("switching group 1") and len(game.cluster.admin.groups) == 2:
+            split_group(game.cluster.new_admin(), 1, approve=Mock(), progress=Mock())
+
+    game.reload("2", based_on=game.seen() | {"target": ""}, show=split_once)
+    assert game.versions == ["2", "2", "2"]
+
+
+@simulated
+def test_a_confirmed_rollback_takes_over_from_a_reload_that_has_not_started(game):
+    seen = game.seen()
+    game.lose_terminal("2", "switching group 0")
+    game.roll_back(based_on=seen)
+    assert game.versions == ["0", "0"] and not game.open_changes
+
+
+@simulated
+def test_equal_version_numbers_are_told_apart_by_their_digests(game):
+    digest = game.seen()["running"][0][:8]
+    assert game.reload("1", timeout_ms=500).versions.count(f"({digest})") == 2
+    assert "(" not in game.reload("2").versions

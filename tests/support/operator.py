@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.errors import ClientError, ClusterError, NotFound, Unsupported
+from connserver.errors import ClientError, ClusterError, Unsupported
 from connserver.protocol.ids import Groups
 from partition.serving.commands.operator_requests import operate
-from partition.serving.commands.waiting_commands import StartsTransaction, WaitingCommand
+from partition.serving.commands.waiting_commands import StartsTransaction, WaitingCommand, command_error
 from partition.testing import TestWorld
 from tests.support.admin import FakeAdmin, VirtualClock
 
@@ -39,9 +39,10 @@ class WorldAdmin(FakeAdmin):
             return self._await(self._cluster.groups[group], started)
         except Unsupported:
             raise
-        except (ClientError, ValueError) as error:
-            is_missing = isinstance(error, ClientError) and error.error == "not_found"
-            raise (NotFound if is_missing else ClusterError)(str(error)) from None
+        except ClientError as error:
+            raise command_error(error) from None
+        except ValueError as error:
+            raise ClusterError(str(error)) from None
         self._cluster.settle()
         return result
 

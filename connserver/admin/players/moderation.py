@@ -6,22 +6,42 @@ such a part, each of them records the penalty.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, Generic, Literal, TypeVar
+from math import inf
+from typing import Final, Generic, Literal, TypeAlias, TypedDict, TypeVar
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 
 from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, call_named, find_parts, parse_reply, part_name
-from connserver.admin.operations import Effect, Limit, Name, Seconds, Text, operation
+from connserver.admin.operations import Effect, Limit, Name, Seconds, Text, operation, stamped
+from connserver.admin.players.part_kinds import read_player_objects
 from connserver.admin.players.users import login_name_of
 from connserver.admin.roles import MODERATOR, VIEWER
 from connserver.admin.times import iso_time
 from connserver.cluster.admin_api.base import AdminRecord, GameFields, GameValue
-from connserver.errors import OUTCOME_UNKNOWN, FeatureOff, NotFound, OutcomeUnknown, Retryable
+from connserver.errors import (
+    OUTCOME_UNKNOWN,
+    ClusterError,
+    FeatureOff,
+    NotFound,
+    OutcomeUnknown,
+    Retryable,
+    StateChanged,
+)
 from connserver.protocol.ids import format_oid, named_id, parse_oid
-from connserver.protocol.names import DISMISS, FIND_REMNANT, JUDGE, JUDGE_REMNANT, LIST_REPORTS, TOMBSTONE
+from connserver.protocol.names import (
+    CONDUCT,
+    DISMISS,
+    FIND_REMNANT,
+    JUDGE,
+    JUDGE_REMNANT,
+    LIST_REPORTS,
+    TOMBSTONE,
+)
+from connserver.util.quantities import counted
 
 CASES_PER_CALL: Final = 100
 
@@ -39,6 +59,27 @@ class Penalty(AdminRecord, Generic[TimeT]):
     by: str
     had: bool
     """Whether the user had this penalty before."""
+
+
+class ActivePenalty(TypedDict):
+    """A ban or mute as `user.show` gives it."""
+
+    until: str | None
+    because: str
+    by: str
+
+
+SeenPenalty: TypeAlias = ActivePenalty | UnsetType | None
+"""The active penalty that an operator saw, or None if there was none. Only that one may be shortened."""
+
+
+class ShortensPenalty(ClusterError):
+    """A penalty was not set, because it would shorten the `active` one."""
+
+    def __init__(self, situation: str, active: ActivePenalty) -> None:
+        super().__init__(f"{situation}; to shorten that, lift it first")
+        self.situation = situation
+        self.active = active
 
 
 class Report(AdminRecord, Generic[TimeT]):
@@ -83,30 +124,42 @@ class _CasePage(AdminRecord):
 
 @operation("user.ban", MODERATOR, Effect.DISRUPTS)
 def ban_user(
-    admin: Admin, user: Name, for_s: Seconds | None = None, because: Text = "", *, by: str = ""
+    admin: Admin,
+    user: Name,
+    for_s: Seconds | None = None,
+    because: Text = "",
+    based_on: SeenPenalty = UNSET,
+    *,
+    by: str = "",
 ) -> Penalty[str]:
     """End a user's sessions and reject new logins, permanently if `for_s` is None."""
-    return set_penalty(admin, user, "ban", for_s=for_s, because=because, by=by)
+    return set_penalty(admin, user, "ban", for_s=for_s, because=because, by=by, based_on=based_on)
 
 
 @operation("user.unban", MODERATOR, Effect.CHANGES)
-def unban_user(admin: Admin, user: Name, *, by: str = "") -> Penalty[str]:
+def unban_user(admin: Admin, user: Name, based_on: SeenPenalty = UNSET, *, by: str = "") -> Penalty[str]:
     """Lift a ban."""
-    return set_penalty(admin, user, "ban", for_s=0, by=by)
+    return set_penalty(admin, user, "ban", for_s=0, by=by, based_on=based_on)
 
 
 @operation("user.mute", MODERATOR, Effect.DISRUPTS)
 def mute_user(
-    admin: Admin, user: Name, for_s: Seconds | None = None, because: Text = "", *, by: str = ""
+    admin: Admin,
+    user: Name,
+    for_s: Seconds | None = None,
+    because: Text = "",
+    based_on: SeenPenalty = UNSET,
+    *,
+    by: str = "",
 ) -> Penalty[str]:
     """Keep a user from chatting, permanently if `for_s` is None."""
-    return set_penalty(admin, user, "mute", for_s=for_s, because=because, by=by)
+    return set_penalty(admin, user, "mute", for_s=for_s, because=because, by=by, based_on=based_on)
 
 
 @operation("user.unmute", MODERATOR, Effect.CHANGES)
-def unmute_user(admin: Admin, user: Name, *, by: str = "") -> Penalty[str]:
+def unmute_user(admin: Admin, user: Name, based_on: SeenPenalty = UNSET, *, by: str = "") -> Penalty[str]:
     """Lift a mute."""
-    return set_penalty(admin, user, "mute", for_s=0, by=by)
+    return set_penalty(admin, user, "mute", for_s=0, by=by, based_on=based_on)
 
 
 def set_penalty(
@@ -117,17 +170,25 @@ def set_penalty(
     for_s: float | None = None,
     because: str = "",
     by: str = "",
+    based_on: SeenPenalty = UNSET,
 ) -> Penalty[str]:
     """Set a penalty for `for_s` seconds; None is permanent, and 0 lifts it. `by` defaults to the operator."""
     name = login_name_of(admin, user)
+    # Each part checks too, but one of several could refuse after another has acted, and 0.9.0's do not check.
+    stored = _read_penalties(admin, name, penalty)
+    _check_penalties(name, penalty, [each for each in stored.values() if each], for_s, based_on)
     order = {
         "penalty": penalty,
         "for_s": for_s,
         "because": because,
         "by": by or admin.operator.name or "operator",
     }
+    orders = {
+        part: order if based_on is UNSET else order | {"based_on": {penalty: each}}
+        for part, each in stored.items()
+    }
     try:
-        replies = _set_in_all_parts(admin, name, order)
+        replies = _set_in_all_parts(admin, name, orders)
     except NotFound:
         raise NotFound(f"no user has logged in as {name} yet; check the name") from None
     results = [parse_reply(reply, Penalty[float]) for reply in replies]
@@ -137,13 +198,47 @@ def set_penalty(
     return Penalty(last.user, last.penalty, until, last.because, last.by, had)
 
 
-def _set_in_all_parts(admin: Admin, user: str, order: GameFields) -> list[GameValue]:
-    first, *others = _moderating_parts(admin, user)
-    replies = [_set_in_part(admin, first, user, order)]
+@stamped
+def _read_penalties(admin: Admin, user: str, penalty: str) -> dict[str, GameFields | None]:
+    """Return the penalty that each part has stored, which may have expired."""
+    kinds = {part: f"{part_name(part)}-{CONDUCT}" for part in _moderating_parts(admin, user)}
+    conducts = read_player_objects(admin, [user], list(kinds.values()))
+    stored = {conduct.kind: conduct.fields.get(penalty) for conduct in conducts}
+    return {part: stored.get(kind) for part, kind in kinds.items()}
+
+
+def _check_penalties(
+    user: str, penalty: str, stored: list[GameFields], for_s: float | None, based_on: SeenPenalty
+) -> None:
+    """Raise StateChanged or ShortensPenalty. If the parts have different penalties, the longest counts."""
+    now = time.time()
+    end = max((each["until"] or inf for each in stored), default=now)
+    if end <= now:
+        if based_on:
+            raise StateChanged(f"nothing was changed, because {user} has no {penalty} now")
+        return
+    until = None if end == inf else iso_time(end)
+    longest = [
+        ActivePenalty(until=until, because=each["because"], by=each["by"])
+        for each in stored
+        if (each["until"] or inf) == end
+    ]
+    active = longest[0]
+    duration = f"until {until}" if until else "without an end"
+    situation = f"{user} has a {penalty} {duration}, by {active['by']} ({active['because'] or 'no reason'})"
+    if based_on is not UNSET and based_on not in longest:
+        raise StateChanged(f"nothing was changed, because {situation}")
+    if based_on is UNSET and for_s and now + for_s < end:
+        raise ShortensPenalty(situation, active)
+
+
+def _set_in_all_parts(admin: Admin, user: str, orders: dict[str, GameFields]) -> list[GameValue]:
+    first, *others = orders
+    replies = [_set_in_part(admin, first, user, orders[first])]
     for part in others:
         try:
-            replies.append(_set_in_part(admin, part, user, order))
-        except Retryable as error:  # which would claim that nothing was changed
+            replies.append(_set_in_part(admin, part, user, orders[part]))
+        except (Retryable, StateChanged) as error:  # which would claim that nothing was changed
             raise OutcomeUnknown(
                 f"{first} has recorded the decision about {user}, but {part} has not ({error}), so "
                 f"{OUTCOME_UNKNOWN}; repeat the command"
@@ -175,10 +270,15 @@ def list_reports(admin: Admin, limit: Limit = 50) -> Cases:
 
 
 @operation("user.dismiss", MODERATOR, Effect.CHANGES)
-def dismiss_reports(admin: Admin, user: Name) -> Dismissal:
-    """Remove a user from the list of reported users, without a penalty."""
+def dismiss_reports(admin: Admin, user: Name, based_on: int | None = None) -> Dismissal:
+    """Remove a user from the list of reported users, without a penalty. `based_on`: the case's `count`."""
     name = login_name_of(admin, user)
-    replies = [_call_queue(admin, part, DISMISS, {"player": name}) for part in _moderating_parts(admin)]
+    if based_on is not None:  # as for penalties, the check of each part is not enough
+        count = max((case.count for case in _read_cases(admin) if case.name == name), default=0)
+        if count > based_on:
+            raise StateChanged(f"nothing was dismissed, because {name} has {counted(count, 'report')} now")
+    fields = {"player": name, "based_on": based_on}
+    replies = [_call_queue(admin, part, DISMISS, fields) for part in _moderating_parts(admin)]
     return Dismissal(name, any(reply["result"] for reply in replies))
 
 

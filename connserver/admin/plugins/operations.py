@@ -1,7 +1,8 @@
 """Lists, attaches, reloads, rolls back and detaches plugins, and ends quarantines.
 
 `groups` is "all", or comma-separated numbers such as "0,2". A change that deletes stored data needs `yes`,
-and one that harms it needs `allow_harm`, unless `approve` obtains the consent.
+and one that harms it needs `allow_harm`, unless `approve` obtains the consent. With `based_on`, a change
+raises StateChanged if it would replace or load other code than the operator saw.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, ignore, operation
-from connserver.admin.plugins.change import Change, all_groups, parse_groups
+from connserver.admin.plugins.change import Change, SeenDigests, all_groups, parse_groups
 from connserver.admin.plugins.consent import Approve, Harm, Risks, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
 from connserver.admin.plugins.retries import with_retries
@@ -52,6 +53,9 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
     plugin: str
     was: list[str]
     now: str
+    versions: str
+    digest: str | UnsetType = UNSET
+    """For a dry run: the code that it has checked."""
     groups: list[int]
     same: list[int]
     way_back: str | UnsetType = UNSET
@@ -112,13 +116,15 @@ def reload_plugin(
     groups: Name = "all",
     yes: bool = False,
     allow_harm: bool = False,
+    based_on: SeenDigests | None = None,
     *,
     timeout_ms: int | None = None,
     approve: Approve | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Reload a plugin from `path`, or from its source directory."""
-    change = dataclasses.replace(plan_reload(admin, name, path, groups, timeout_ms), allow_harm=allow_harm)
+    change = plan_reload(admin, name, path, groups, timeout_ms)
+    change = dataclasses.replace(change, allow_harm=allow_harm, based_on=based_on)
     approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
     rollout = roll_out(admin, change, _selection(admin, groups), approve, show=show)
     return _report("reload", rollout)
@@ -139,7 +145,9 @@ def check_reload(
     if complete:
         change = dataclasses.replace(change, depth="full")
     rollout = roll_out(admin, change, _selection(admin, groups), dry_run=True, show=show)
-    return replace(_report("check", rollout), way_back=UNSET, verdict=Risks(rollout.findings).verdict())
+    assert change.package is not None
+    verdict = Risks(rollout.findings).verdict()
+    return replace(_report("check", rollout), digest=change.package.digest, way_back=UNSET, verdict=verdict)
 
 
 @operation("plugin.rollback", OPERATOR, Effect.DISRUPTS)
@@ -149,6 +157,7 @@ def roll_back_plugin(
     groups: Name = "all",
     yes: bool = False,
     allow_harm: bool = False,
+    based_on: SeenDigests | None = None,
     *,
     approve: Approve | None = None,
     choose: Choose | None = None,
@@ -156,7 +165,7 @@ def roll_back_plugin(
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Switch a plugin to the version that ran before its last change; see `roll_out` for the questions."""
-    change = Change(action="rollback", name=name, allow_harm=allow_harm)
+    change = Change(action="rollback", name=name, allow_harm=allow_harm, based_on=based_on)
     approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
     rollout = roll_out(
         admin,
@@ -175,12 +184,13 @@ def detach_plugin(
     admin: Admin,
     name: Name,
     groups: Name = "all",
+    based_on: SeenDigests | None = None,
     *,
     approve: Approve = require_consent,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Detach a plugin. Its objects and timers are kept."""
-    change = Change(action="detach", name=name)
+    change = Change(action="detach", name=name, based_on=based_on)
     return _report("detach", roll_out(admin, change, _selection(admin, groups), approve, show=show))
 
 
@@ -212,6 +222,7 @@ def _report(action: str, rollout: Rollout) -> ChangeReport:
         plugin=rollout.name,
         was=rollout.old_versions,
         now=rollout.new_version,
+        versions=rollout.versions,
         groups=rollout.groups,
         same=rollout.skipped_groups,
         way_back=rollout.rollback_problem,

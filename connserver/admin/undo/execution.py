@@ -23,7 +23,7 @@ from connserver.cluster.admin_api.objects import (
     ObjectReversal,
     UndoState,
 )
-from connserver.errors import ClusterError, StorageError
+from connserver.errors import ClusterError, StateChanged, StorageError
 from connserver.protocol.records import asdict, convert, replace
 from connserver.world.stored_tiles import is_chunk
 from partition.interface.history import REDACTED, new_action
@@ -99,8 +99,8 @@ def _refuse_after_other_undo(admin: Admin, plan: Plan) -> None:
     for undo in list_undos(admin):
         is_new = UUID(bytes=undo.action) not in plan.known_undos
         if is_new and undo.state != "refused":
-            raise ClusterError(
-                "nothing was undone, because another undo has run in the meantime; run the command again"
+            raise StateChanged(
+                "nothing was undone, because another undo has run in the meantime; start the undo again"
             )
 
 
@@ -152,7 +152,7 @@ def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
         problem = f"a player changed {title(used.image)}"
     else:
         return
-    raise ClusterError(f"nothing was undone, because {problem} in the meantime; run the command again")
+    raise StateChanged(f"nothing was undone, because {problem} in the meantime; start the undo again")
 
 
 def _with_payment_stamp(history: HistoryReader, step: Reversal) -> Reversal:
@@ -193,9 +193,9 @@ def _wait_for_result(admin: Admin, undo: UUID) -> None:
             "`cs-cluster status`"
         )
     if result.state == "refused":
-        raise ClusterError(
-            f"nothing was undone, because {result.problem}; run the command again, and if that repeats, "
-            "leave out the actions on that object with --except"
+        raise StateChanged(
+            f"nothing was undone, because {result.problem}; start the undo again, and if that repeats, "
+            "leave out the actions on that object (--except at a terminal)"
         )
     if result.problem:
         raise ClusterError(f"the undo {undo} is done, but {result.problem}")

@@ -21,7 +21,9 @@ from connserver.cluster.admin_api.base import (
 )
 from connserver.cluster.admin_api.objects import StoredObject
 from connserver.cluster.states import ErasurePhaseName
+from connserver.errors import StateChanged
 from connserver.limits import ADMIN_ROWS, ROOM_NAME_CHARS, USER_NAME_CHARS
+from connserver.util.quantities import counted
 
 RequiredUserName: TypeAlias = Annotated[
     str, Meta(min_length=1, max_length=USER_NAME_CHARS, description="the name of a user")
@@ -277,3 +279,9 @@ class CloseRoom(Request[RoomClosed]):
     command = Command("worker.close", RunsOn.PRIMARY, mutates=True)
     group: int
     room: RoomName
+    based_on: int | None = None
+
+    def check_basis(self, members: int) -> None:
+        """Raise StateChanged if the room has more members than the operator saw."""
+        if self.based_on is not None and members > self.based_on:
+            raise StateChanged(f"{self.room} was not closed, because it has {counted(members, 'member')} now")

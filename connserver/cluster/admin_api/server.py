@@ -140,16 +140,20 @@ def _describe(info: inspect.Type) -> str:
         case inspect.BoolType():
             return "true or false"
         case inspect.IntType():
-            return "an integer" if info.le is None else f"an integer from {info.ge} to {info.le}"
+            if info.le is not None:
+                return f"an integer from {info.ge} to {info.le}"
+            return "an integer" if info.ge is None else f"an integer of at least {info.ge}"
         case inspect.FloatType():
-            return "a number"
+            return "a number" if info.gt is None else f"a number above {info.gt}"
         case inspect.StrType():
             return f"a string{_length(info, 'characters')}"
         case inspect.BytesType():
             return f"binary data{_length(info, 'bytes')}"
         case inspect.ListType():
             return f"a list{_length(info, 'items')} in which each item is {_describe(info.item_type)}"
-        case inspect.StructType():
+        case inspect.DictType():
+            return "a map"
+        case inspect.StructType() | inspect.TypedDictType():
             return f"a valid {info.cls.__name__}"
         case _:
             return "a value of its declared type"

@@ -34,7 +34,7 @@ class Moderation(Part):
     * `moderation.report` (`name`, `because`): reports a player. Available to everyone, 30 times a day.
     * `moderation.mute` and `moderation.ban` (`name`, `minutes`, `because`): for moderators, the users with
       the given `role`. Omit `minutes` for a permanent penalty, or pass 0 to lift one. Moderators cannot
-      penalise each other.
+      penalise each other. A penalty that would shorten an active one is refused with the code `shortens`.
     * `moderation.reports` (`after`, `count`): for moderators. Returns the reported players as `reports`, most
       recent first, and the cursor `next` for the following page.
     * `moderation.dismiss` (`name`): for moderators. Removes a player from that list, as a mute or ban also
@@ -71,7 +71,7 @@ class Moderation(Part):
         """Mute a player for `for_s` seconds. None is permanent, and 0 lifts the mute.
 
         `player` is a user object or a reference to one, such as `ctx.objects.user(name)`. Imposing a penalty
-        this way neither shortens one from a moderator or an operator, nor dismisses reports.
+        this way neither shortens an active one nor dismisses reports.
         """
         return self._penalize(ctx, player, "mute", for_s, because)
 

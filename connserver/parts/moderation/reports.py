@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from typing import Any, ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
+from connserver.errors import StateChanged
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, is_pseudonym, pseudonym_of
 from connserver.parts.moderation.evidence import DAY_S, QUOTED_LINES, Evidence, size_of
@@ -267,11 +268,13 @@ class Reports(Part):
         ctx.call(self._queue(ctx), self._dismiss, player=player)
 
     @part.internal(DISMISS, create=True)
-    def _dismiss(self, ctx: Context, me: Queue, player: str) -> bool:
-        """Delete a player's case, and return whether there was one."""
+    def _dismiss(self, ctx: Context, me: Queue, player: str, based_on: int | None = None) -> bool:
+        """Delete a player's case, and return whether there was one. `based_on`: its highest `count`."""
         names = (player, pseudonym_of(player))
         cases = [case for name in names for case in ctx.objects.where(self.Case, player=name)]
         for case in cases:
+            if based_on is not None and case.count > based_on:
+                raise Refused(StateChanged.code, f"the number of reports has just risen to {case.count}")
             self._delete_case(ctx, case)
         return bool(cases)
 

@@ -6,6 +6,7 @@ The history records `caller` and `called` as the cause of a write.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
@@ -17,7 +18,7 @@ from connserver.protocol.model import Value
 from connserver.protocol.objects import Object
 from connserver.world.entity import SERVER_FIELDS, Entity
 from partition.features.dispatcher import Dispatcher
-from partition.kernel.handlers.direct_writes import commit_change, field_values
+from partition.kernel.handlers.direct_writes import MISTAKES, commit_change, field_values
 from partition.kernel.handlers.effects import Outcome
 from partition.messages.callers import OPERATOR, Caller
 from partition.objects.schema.kinds import NAME, Kind
@@ -32,11 +33,16 @@ SEARCH_COST: Final = 10_000
 
 
 def get_object(dispatcher: Dispatcher, oid: int) -> StoredObject:
-    """Return an object with its stored fields, the sensitive ones masked. Raises ClientError `not_found`."""
+    """Return an object as handlers see it, with sensitive fields masked. Raises ClientError `not_found`."""
     image = dispatcher.store.image(oid)
     if image is None:
         raise ClientError("not_found", f"there is no object {format_oid(oid)}")
-    return describe_object(image, Masking.of(dispatcher.plugins.kinds))
+    kinds = dispatcher.plugins.kinds
+    # Migrations and the defaults of new fields reach the image only with the next write.
+    with suppress(*MISTAKES):  # an unreadable object is shown as it is stored
+        if (kind := kinds.of_image(image)) and (live := dispatcher.store.live(oid)) is not None:
+            image = Image(oid, kind.name, kind.schema, kind.pack(live))
+    return describe_object(image, Masking.of(kinds))
 
 
 def describe_object(image: Image, masking: Masking) -> StoredObject:

@@ -17,6 +17,7 @@ from connserver.errors import (
     NotFound,
     OutcomeUnknown,
     Retryable,
+    StateChanged,
 )
 from connserver.limits import ADMIN_FORWARD_MS
 from connserver.plugin import Result
@@ -50,6 +51,13 @@ class StartsTransaction(Exception):
         continuation = group.calls.wait_in_memory(self.origin, self.caller, on_result)
         with group.event():
             group.outcomes.apply(self.outcome, self.caller, PendingRequest.of_call(continuation))
+
+
+def command_error(error: ClientError) -> ClusterError:
+    """Return the error with which a command fails if its handler does."""
+    if error.code == StateChanged.code:
+        return StateChanged(error.reason)
+    return NotFound(str(error)) if error.error == "not_found" else ClusterError(str(error))
 
 
 class WaitingCommand:
@@ -107,8 +115,7 @@ class WaitingCommand:
 
     def _fail(self, error: ClientError | ClusterError) -> None:
         if isinstance(error, ClientError):
-            error_type = NotFound if error.error == "not_found" else ClusterError
-            error = error_type(str(error))
+            error = command_error(error)
         self._answer(AdminReply.failure(self._number, error))
 
     def _answer(self, reply: AdminReply) -> None:

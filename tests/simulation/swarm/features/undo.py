@@ -11,7 +11,7 @@ from connserver.admin.plugins.change import running_plugins
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.admin.undo.plan import Plan
 from connserver.cluster.messages import Image
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StalePlan, StateChanged
 from connserver.world.maps.chunks import read_changes
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.cluster.history import History
@@ -49,7 +49,7 @@ class Undo(Feature):
                 undo = self._execute(prepare_undo(self.admin, turn.player.name, since, counters=COUNTERS))
                 break
             except ClusterError as error:
-                if not attempts_left or "run the command again" not in str(error):
+                if not attempts_left or not isinstance(error, StalePlan | StateChanged):
                     raise
         if turn.dice % 3 == 0:
             self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))

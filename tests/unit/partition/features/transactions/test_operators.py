@@ -5,7 +5,7 @@ import pytest
 from connserver.admin.recovery.loans import release_orphaned_loans
 from connserver.cluster.admin_api.recovery import OrphanedLoan
 from connserver.cluster.messages.nodes import WaitRecord
-from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable, StateChanged
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid, named_id
 from partition.features.transactions.waits import describe_waits
@@ -45,6 +45,15 @@ def test_a_write_waits_even_if_it_matches_the_former_values():
         _, replies = command(world, "object.put", bob.oid, kind="player", fields={"gold": 10})
         assert not replies
     assert (replies[0].error, gold(world, bob)) == ("", [10])
+
+
+def test_a_confirmed_write_is_compared_with_what_the_transaction_returns():
+    world, ann, bob = start()
+    with lent(world, ann, bob):
+        _, replies = command(
+            world, "object.put", bob.oid, kind="player", fields={"gold": 11}, based_on={"gold": 10}
+        )
+    assert (replies[0].code, gold(world, bob)) == (StateChanged.code, [9])
 
 
 def test_a_deletion_waits():
