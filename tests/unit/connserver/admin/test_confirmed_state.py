@@ -179,7 +179,7 @@ def test_a_fast_field_of_a_room_is_compared(world: TestWorld, outdate: Outdate) 
     first, second = ({"poses": {"ann": {"x": x}}} for x in (1, 2))
     put_object(operator(world), "table", "table", first, based_on={"poses": {}, "pot": 0})
     admin = outdate(lambda: put_object(operator(world), "table", "table", second))
-    with pytest.raises(StateChanged, match="poses is now .*2"):
+    with pytest.raises(StateChanged, match=r"poses is now .*2"):
         put_object(admin, "table", "table", {"poses": {}}, based_on=first)
 
 
@@ -212,7 +212,7 @@ def test_a_new_field_is_shown_with_its_default_and_a_migrated_one_with_its_new_v
 
     world = TestWorld([old])
     oid = world.create(Before)
-    world.deploy([new])
+    world.use([new])
     admin = operator(world)
     shown = get_object(admin, oid)
     assert (shown.fields, shown.schema) == ({"gold": 500, "level": 1}, 2)
