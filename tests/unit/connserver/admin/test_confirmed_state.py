@@ -210,6 +210,10 @@ def test_a_new_field_is_shown_with_its_default_and_a_migrated_one_with_its_new_v
     def to_cents(fields: dict[str, Any]) -> dict[str, Any]:
         return {"gold": fields["gold"] * 100}
 
+    @new.migrate(After, to=1, down=True)
+    def to_coins(fields: dict[str, Any]) -> dict[str, Any]:
+        return {"gold": fields["gold"] // 100}
+
     world = TestWorld([old])
     oid = world.create(Before)
     world.use([new])
