@@ -61,7 +61,7 @@ const quoted = (path) => (/^[\w/.:@+-]+$/.test(path) ? path : `'${path.replaceAl
 
 const fileRow = ({ file, time, bytes, operator }) => ({
   key: file,
-  cells: [localTime(time), operator, size(bytes), html`<${Command} text=${`cs-cluster restore --from ${quoted(file)}`} />`],
+  cells: [localTime(time), operator, bytes !== null && size(bytes), html`<${Command} text=${`cs-cluster restore --from ${quoted(file)}`} />`],
 });
 
 const RestorePoints = ({ points: { files, periods, marks, needs_cluster_id: needsId } }) => {

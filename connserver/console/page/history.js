@@ -26,7 +26,7 @@ const rowOf = (change, control) => ({
   key: `${change.action} ${change.oid} ${change.at}`,
   cells: [
     html`<${Time} at=${change.at} />`,
-    change.is_operator ? `${change.by} (staff)` : html`<${PlayerLink} user=${change.by} />`,
+    change.is_operator ? change.by : html`<${PlayerLink} user=${change.by} />`,
     change.called,
     html`<a href=${to(["objects", change.oid])}>${titleOf(change)}</a>`,
     html`<${ChangeDetails} change=${change} />`,

@@ -18,9 +18,10 @@ const PENALTIES = {
 
 const describeEnd = ({ until }) => (until ? `until ${formatTime(until)}` : "permanently");
 
-/** Returns the active penalty among the rows of `user.show`, as a value for `based_on`. */
+/** Returns the longest active penalty among the rows of `user.show`, as a value for `based_on`. */
 const activePenalty = (rows, penalty) => {
-  const row = rows.find((each) => each.penalty === penalty && each.is_active);
+  const end = ({ until }) => (until ? Date.parse(until) : Number.MAX_VALUE);
+  const [row] = rows.filter((each) => each.penalty === penalty && each.is_active).sort((one, other) => end(other) - end(one));
   return row ? { until: row.until, because: row.because, by: row.by } : null;
 };
 

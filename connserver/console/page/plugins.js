@@ -31,9 +31,9 @@ export const groupByPlugin = (rows) => {
 
 /** What `plugin.check`, `plugin.reload` and the like report, as a sentence. */
 export const describeChange = ({
-  plugin, was, now, groups, same, way_back: noWayBack, invisible, deletes = [], warnings = [], resets = [], harms = [], client_breaks: clientBreaks = [],
+  plugin, versions, groups, same, way_back: noWayBack, invisible, deletes = [], warnings = [], resets = [], harms = [], client_breaks: clientBreaks = [],
 }) => [
-  groups.length ? `${plugin}: ${listed(was) || "none"} → ${now || "none"} in ${count(groups.length, "group")}.` : "",
+  groups.length ? `${plugin}: ${versions} in ${count(groups.length, "group")}.` : "",
   same.length ? `${count(same.length, "group")} already ${same.length === 1 ? "runs" : "run"} this version.` : "",
   noWayBack ? `Rollback is impossible once this version has written objects: ${noWayBack}.` : "",
   ...warnings,

@@ -175,8 +175,8 @@ def history(given: Json) -> Json:
 def changed(given: Json) -> Json:
     """The report of a plugin change."""
     given = {"name": "fishing", **given}
-    names = "plugin was now groups same way_back took_ms invisible digest"
-    return rows_of_one(names, given["name"], ["1.0"], "1.1", [0, 1, 2, 3], [], "", 84, [], "new")
+    names = "plugin versions groups same way_back took_ms invisible digest"
+    return rows_of_one(names, given["name"], "1.0 → 1.1", [0, 1, 2, 3], [], "", 84, [], "new")
 
 
 PLAN = {

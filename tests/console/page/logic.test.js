@@ -108,7 +108,7 @@ test("plugins with several versions", () => {
   const row = (version, group) => ({ name: "chat", version, digest: `d${version}`, node: "n1", group, previous: "0.9" });
   const [chat] = groupByPlugin([row("1.0", 0), row("1.0", 1), row("1.1", 2)]);
   assert.deepEqual(chat.versions.map(({ version, workers }) => [version, workers.length]), [["1.0", 2], ["1.1", 1]]);
-  const done = { plugin: "chat", was: ["1.0"], now: "1.1", groups: [0, 1], same: [2], way_back: "", invisible: [] };
+  const done = { plugin: "chat", versions: "1.0 → 1.1", groups: [0, 1], same: [2], way_back: "", invisible: [] };
   assert.equal(describeChange(done), "chat: 1.0 → 1.1 in 2 groups. 1 group already runs this version.");
 });
 

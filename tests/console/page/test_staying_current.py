@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 from tests.console.page.answers import GUEST, change, room, thing
@@ -17,6 +19,14 @@ pytestmark = [
 
 ANN = f"{7:016x}"
 NO_DIALOG = "!document.querySelector('dialog')"
+
+
+@pytest.fixture
+def timeless_tab(tab: Tab, console: CannedConsole) -> Iterator[Tab]:
+    """Its clock is the variable `now`. Reads take no time on it, so the page never pauses after one."""
+    tab.run("window.now = Date.now(); Date.now = () => now")
+    yield tab
+    tab.open(console.url)
 
 
 def set_fields(console: CannedConsole, **fields: object) -> None:
@@ -44,7 +54,8 @@ def test_a_room_follows_the_game_until_it_ends(tab: Tab, console: CannedConsole)
     assert "Members" not in tab.run("document.querySelector('main').innerText")
 
 
-def test_an_idle_cluster_is_asked_only_for_its_status(tab: Tab, console: CannedConsole) -> None:
+def test_an_idle_cluster_is_asked_only_for_its_status(timeless_tab: Tab, console: CannedConsole) -> None:
+    tab = timeless_tab
     go(tab, "#/players/ann")
     tab.sees("Show earlier changes")
     wait_for_polls(console, 2)
@@ -84,12 +95,15 @@ def test_an_update_keeps_the_focus_and_half_typed_text(tab: Tab, console: Canned
     assert console.sent("object.put")[0]["fields"] == {"title": "the Bold"}
 
 
-def test_an_update_waits_for_a_selection_to_end(tab: Tab, console: CannedConsole) -> None:
+def test_an_update_waits_for_a_selection_to_end(timeless_tab: Tab, console: CannedConsole) -> None:
+    tab = timeless_tab
     go(tab, f"#/objects/{ANN}")
     tab.sees("the Brave")
     tab.run("getSelection().selectAllChildren(document.querySelector('.fields code'))")
     set_fields(console, gold=4242)
     console.commit()
+    wait_for_polls(console, 3)
+    tab.run("now += 5000")
     tab.sees("Read at")
     assert tab.run("getSelection().toString()") == "7"
     tab.run("getSelection().empty()")
@@ -153,12 +167,12 @@ def test_a_one_time_password_outlasts_the_next_notice(tab: Tab) -> None:
 
 
 def test_an_operator_is_not_linked_like_a_player(tab: Tab, console: CannedConsole) -> None:
-    changes = [{**change(1, "anna"), "is_operator": True}, change(2, GUEST)]
+    changes = [{**change(1, "operator anna"), "is_operator": True}, change(2, GUEST)]
     console.answers["object.history"] = lambda _: {"changes": changes, "more": False}
     go(tab, f"#/objects/{ANN}")
     tab.until("t.find('Sharky')")
-    tab.sees("anna (staff)")
-    assert tab.run("!t.find('anna')")
+    tab.sees("operator anna")
+    assert tab.run("!t.find('operator anna')")
 
 
 def test_the_list_of_players_can_be_limited_to_those_online(tab: Tab, console: CannedConsole) -> None:
