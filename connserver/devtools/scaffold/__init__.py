@@ -20,10 +20,12 @@ COMMON: Final = {
     "pytest.ini": "pytest.ini",
     "gitignore": ".gitignore",
     "session.js": "web/session.js",
+    "ui.js": "web/ui.js",
 }
 """The templates that all games share, with their paths in the new folder."""
 
 TOP_DOWN: Final = {
+    "account.js": "web/account.js",
     "topdown/chat.py": "plugin/chat.py",
     "topdown/spawning.py": "plugin/spawning.py",
     "topdown/connection.js": "web/connection.js",
@@ -73,6 +75,7 @@ GAMES: Final = {
         "trade/bots.py": "plugin/bots.py",
         "trade/match.py": "plugin/match.py",
         "trade/test_game.py": "tests/test_GAME_MODULE.py",
+        "account.js": "web/account.js",
         "trade/index.html": "web/index.html",
         "trade/game.js": "web/game.js",
         "trade/sea.js": "web/sea.js",
