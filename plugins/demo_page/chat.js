@@ -1,6 +1,6 @@
 // The chat of the demo cluster. Messages go through plugins/chat. Each window also publishes its gateway and partition
 // as a volatile value in a plain room, which needs no plugin.
-import { Client } from "/.connserver/connserver.min.js";
+import { Client, Refused } from "/.connserver/connserver.min.js";
 
 const CHANNEL = "lobby", PRESENCE_ROOM = "demo-presence";
 const ANIMALS = ["badger", "crane", "fox", "gecko", "heron", "koala", "lynx", "otter", "panda", "raven", "seal", "wolf"];
@@ -24,6 +24,7 @@ function addLine(className, ...children) {
 }
 
 const note = text => addLine("note", text);
+const explain = error => error instanceof Refused ? error.reason : "the chat is not available";
 
 function showState(text, className = "") {
   Object.assign(byId("state"), { textContent: text, className });
@@ -80,8 +81,10 @@ async function showUsers(onListed) {
 // --- the chat ---
 
 const joinChannel = () => me.call("chat.join", { room: CHANNEL });
-const say = text => me.call("chat.say", { room: CHANNEL, text })
-  .catch(error => note(`“${text}” was not confirmed: ${error.message}`));
+const say = text => me.call("chat.say", { room: CHANNEL, text }).catch(error => {
+  note(`${error.mayHaveRun ? "Not confirmed" : "Not sent"}: ${explain(error)}.`);
+  byId("text").value = `${text} ${byId("text").value}`.trim();
+});
 
 async function showMessages() {
   for await (const { kind, fields } of me.room(`chat:${CHANNEL}`).events()) {
@@ -133,5 +136,5 @@ try {
 } catch (error) {
   enableChat(false);
   await me.close();
-  showState(`Disconnected: ${error.message}. Reload the page to try again.`);
+  showState(`Disconnected: ${explain(error)}. Reload the page to try again.`);
 }

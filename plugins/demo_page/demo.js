@@ -61,5 +61,6 @@ async function play() {
 play().catch(async error => {
   if (error.why === "expired") return location.reload();  // as after a laptop's sleep
   await me.close();
-  showState(`${error.error === "unknown_method" ? NOT_ATTACHED : `Disconnected: ${error.message}`}. Reload the page to play.`);
+  console.warn(error);
+  showState(`${error.error === "unknown_method" ? NOT_ATTACHED : error.error === "refused" ? error.reason : "Disconnected"}. Reload the page to play.`);
 });

@@ -100,7 +100,7 @@ function drawPawn({ x, y }, key, who, colour) {
   circle(x, y, key === match.key ? 3.5 : 2.9, key === match.key ? "#fff" : "#0d1321");
   circle(x, y, 2.8, colour);
   for (const side of [-1, 1]) circle(x + face.dx + side * .85, y + face.dy - .2, .5, "#0d1321");
-  write(who, x, y - 4.6, 2.5, "#e8ecf5");
+  write(who, x, y < 8 ? y + 7 : y - 4.6, Math.max(2.5, 11 * SIZE / field.clientWidth), "#e8ecf5");  // at least 11 pixels
 }
 
 function circle(x, y, radius, colour) {
@@ -114,7 +114,8 @@ function write(text, x, y, size, colour) {
   pen.font = `600 ${size}px system-ui, sans-serif`;
   pen.textAlign = "center";
   pen.fillStyle = colour;
-  pen.fillText(text, x, y);
+  const margin = Math.min(SIZE, pen.measureText(text).width) / 2;  // keeps the text within the field
+  pen.fillText(text, Math.min(Math.max(x, margin), SIZE - margin), Math.max(y, size), SIZE);
 }
 
 draw();

@@ -10,13 +10,13 @@ import pytest
 
 from connserver.admin.drill.targets import health_problem
 from connserver.admin.status import status_with_gateways
-from tests.console.page.tab import Tab
+from tests.console.page.tab import SIZES, Tab
+from tests.integration.folder_site import FolderSite
 from tests.support.browser import CHROMIUM
-from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.support.demo import PILOT, open_game, shown_command, start_demo
 
 pytestmark = [
-    pytest.mark.ci,
     pytest.mark.integration,
     pytest.mark.browser,
     pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium"),
@@ -62,6 +62,7 @@ def drill(cluster: Cluster, tab: Tab) -> None:
     cluster.ask(*shown_command(tab), "--seconds", "3", "--load", "10")
 
 
+@pytest.mark.ci
 def test_the_game_is_played_by_mouse_keys_and_touch(demo: tuple[Cluster, str], tmp_path: Path) -> None:
     with closing(Tab(tmp_path)) as tab:
         tab.look(width=360, height=740)
@@ -84,6 +85,7 @@ def test_the_game_is_played_by_mouse_keys_and_touch(demo: tuple[Cluster, str], t
         assert tab.problems == []
 
 
+@pytest.mark.ci
 def test_the_game_shows_each_drill(demo: tuple[Cluster, str], tmp_path: Path) -> None:
     cluster, address = demo
     move_primary_to_n1(cluster)
@@ -132,6 +134,7 @@ def say(tab: Tab, text: str) -> None:
     tab.press("Send")
 
 
+@pytest.mark.ci
 def test_two_windows_keep_chatting_while_a_node_is_killed(demo: tuple[Cluster, str], tmp_path: Path) -> None:
     cluster, address = demo
     move_primary_to_n1(cluster)
@@ -166,3 +169,55 @@ def test_two_windows_keep_chatting_while_a_node_is_killed(demo: tuple[Cluster, s
 
         second.open("about:blank")
         wait_for("the closed window to leave the table", lambda: list(users(first)) == [ada])
+
+
+def test_the_chat_keeps_a_message_that_is_refused(demo: tuple[Cluster, str], tmp_path: Path) -> None:
+    with closing(Tab(tmp_path)) as tab:
+        enter(tab, demo[1])
+        tab.run("text.value = 'x'.repeat(2001); document.forms[0].requestSubmit()")
+        tab.sees("Not sent: a message must have 1 to 2000 characters.")
+        assert tab.run("text.value") == "x" * 2001
+
+
+def test_the_pages_fit_every_screen(demo: tuple[Cluster, str], tmp_path: Path) -> None:
+    with closing(Tab(tmp_path)) as tab:
+        tab.send("Emulation.setTouchEmulationEnabled", enabled=True)
+        open_game(tab, demo[1])
+        tab.run("sessionStorage.player = 'A second visitor'")
+        open_game(tab, demo[1])
+        for width, height in SIZES:
+            tab.look(width=width, height=height)
+            assert tab.layout_faults() == []
+            field = tab.run("field.getBoundingClientRect().toJSON()")
+            assert field["bottom"] <= height, (width, height)
+            assert tab.run("new Set([...scores.children].map(row => row.offsetTop)).size") == 1
+            hint = tab.run("document.querySelector('main p').getBoundingClientRect().toJSON()")
+            assert hint["top"] >= field["bottom"] or hint["left"] >= field["right"]
+        enter(tab, demo[1])
+        say(tab, "W" * 200 + " and some ordinary words")
+        tab.sees("ordinary words")
+        for width, height in SIZES:
+            tab.look(width=width, height=height)
+            assert tab.layout_faults() == []
+
+
+def test_the_room_page_explains_a_refusal(demo: tuple[Cluster, str], tmp_path: Path) -> None:
+    cluster, _ = demo
+    site = FolderSite(ROOT / "connserver/client")
+    page = site.url(f"room.html?gateway=127.0.0.1:{cluster.ports[0]}")
+    with closing(site), closing(Tab(tmp_path)) as tab:
+        tab.open(f"{page}&room=chat:secret")
+        tab.sees("Disconnected: not allowed.")
+        tab.open(f"{page}&room=parlour")
+        tab.sees("web in parlour")
+        submit = "document.forms[0].text.value = 'W'.repeat(200); document.forms[0].requestSubmit()"
+        tab.run(submit)
+        tab.sees("web: WWW")
+        for width, height in SIZES:
+            tab.look(width=width, height=height)
+            assert tab.layout_faults() == []
+        cluster.ask("room", "close", "parlour")
+        tab.sees("You are no longer in the room.")
+        tab.run(submit)
+        tab.sees("not sent")
+        assert tab.run("document.forms[0].text.value") == "W" * 200
