@@ -57,7 +57,8 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is offline.
     `transients` is the packed map of its transient fields. `user` and `controller` are for avatars, and so
     is `tracked`, the positions that the player was last sent. `trail` is where it has walked on tiles that
-    their group has yet to confirm.
+    their group has yet to confirm. `events` are those that it has emitted in `zone`, after teleporting there,
+    and `own_events` are the packed ones that its player has yet to be sent.
     """
 
     entity: int
@@ -78,6 +79,8 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     loan: Loan | None = None
     trail: list[Stretch] = field(default_factory=list)
     payment_stamp: int = 0
+    events: list[ZoneEvent] = field(default_factory=list)
+    own_events: list[bytes] = field(default_factory=list)
 
 
 class CallEntity(Operation, tag="entity.call"):

@@ -152,7 +152,8 @@ class GhostExchange:
     # --- sending ---
 
     def share_event(self, zone: Zone, event: ZoneEvent) -> None:
-        """Queue an event of an awake zone for the neighbors whose players may get it."""
+        """Queue an event of an awake zone for its players, and for the neighbors whose players may get it."""
+        zone.events.append(event)
         for link in self._borders(zone).seeing[zone.cell_at(event.x, event.y)]:
             link.events.append(event)
 

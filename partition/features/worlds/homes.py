@@ -23,6 +23,7 @@ from typing import Any
 
 import msgpack
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.packing import reusable_packer
@@ -35,11 +36,13 @@ from connserver.world.places import area_ids, first_start, split_place
 from partition.features.core import Core
 from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.entries import Entry
+from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.instances import Instances
 from partition.features.worlds.layout import is_instance, region_at, region_named, zone_address
 from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.features.worlds.terrain.trails import RECENT_S
+from partition.features.worlds.views.frames import Publication
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.handlers.effects import SetTimer
@@ -62,10 +65,12 @@ class Homes:
         spawner: Spawner,
         instances: Instances,
         controllers: Controllers,
+        ghosts: GhostExchange,
     ) -> None:
         self.avatar_returned: Signal[[str, int, bool]] = Signal()
         """An avatar has gone offline or was removed: its world, its user, and whether it was removed."""
         self._controllers = controllers
+        self._ghosts = ghosts
         self._zones = zones
         self._spawner = spawner
         self._instances = instances
@@ -188,6 +193,10 @@ class Homes:
             player = zone.players.get(entity.entity_id)
             if player is not None and player.tracked:
                 handover = replace(handover, tracked=player.tracked)
+            own_events = zone.own_events.pop(entry.id, [])
+            events = zone.take_events_ahead(entry.id, changes.get("place", entity.place))
+            if self._dispatcher.level >= FeatureLevel.SAFE_RULES:  # an older node would ignore them
+                handover = replace(handover, events=events, own_events=own_events)
             self._leave_index(entity, zone, entry, destination)
         self._store.changed_entities.pop(body, None)
         self._objects.place(Image(body, handover.kind, handover.schema, None))
@@ -264,6 +273,8 @@ class Homes:
         """Clean up after an entity whose body was deleted, and tell its home."""
         if (indexed := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
             zone, entry = indexed
+            if (player := zone.players.get(entry.id)) is not None:
+                Publication(zone, self._turn).send_last_events(player)
             zone.remove(entry)
         if entity.DECLARATION.size:
             self._zones.terrains.blockers.report(entity, is_removed=True)
@@ -434,6 +445,11 @@ class Homes:
         # If it has walked on meanwhile, the next tick hands it over. Doing that now could loop forever
         # while two groups run different maps.
         self._zones.index(entity, zone)
+        if handover.own_events:
+            zone.own_events[entity.entity_id] = list(handover.own_events)
+        for event in handover.events:
+            if zone.name in self._zones.awake and zone.region.holds(event.x, event.y):
+                self._ghosts.share_event(zone, event)
         if handover.trail:
             self._zones.obstacles.adopt_trail(zone.entries[entity.entity_id], handover.trail)
         if handover.tracked:

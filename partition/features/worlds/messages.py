@@ -15,15 +15,18 @@ those gets (256 - 4) / 4 = 63.
 from __future__ import annotations
 
 from collections import deque
+from math import dist
 from typing import Final
 
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import replace
+from connserver.world.declarations import HANDOVER_MARGIN
 from connserver.world.projectile import hit_wall, hit_wall_by_call
 from partition.features.core import Core
 from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.layout import zone_address
+from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import CallEffect, EmitEvent, Outcome, SendToEntity, WakeEntity
@@ -165,16 +168,28 @@ class Messages:
 
     def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
         """Queue an event for the players nearby, including those across the border."""
-        zone = self._zones.awake.get(effect.zone)
-        if zone is None:  # no player is near
+        zone = self._zones.loaded.get(effect.zone)
+        if zone is None or len(zone.events) + len(zone.events_ahead) >= MAX_EVENTS_PER_TICK:
             return
-        if effect.place != zone.region.place:  # the handler has first teleported the entity to another map
-            return
-        if len(zone.events) >= MAX_EVENTS_PER_TICK:
-            return
+        if effect.entity in zone.players:
+            zone.own_events.setdefault(effect.entity, []).append(effect.data)
         event = ZoneEvent(effect.x, effect.y, effect.radius, effect.data, effect.entity)
-        zone.events.append(event)
-        self._ghosts.share_event(zone, event)
+        if self._has_teleported_out(effect, zone):
+            zone.events_ahead.append((effect.place, event))
+        elif zone.name in self._zones.awake:  # otherwise no player is near
+            self._ghosts.share_event(zone, event)
+
+    def _has_teleported_out(self, effect: EmitEvent, zone: Zone) -> bool:
+        """Whether the handler has moved its entity to another zone before it emitted the event."""
+        if effect.place != zone.region.place:
+            return True
+        if zone.region.holds(effect.x, effect.y):
+            return False
+        entry = zone.entries.get(effect.entity)
+        if entry is None:
+            return True
+        # A walker can be a step beyond the margin, until the next tick hands it over.
+        return dist(entry.route.position(self._turn.world_time), (effect.x, effect.y)) > HANDOVER_MARGIN
 
     def _wake(self, effect: WakeEntity, caller: Caller, request: PendingRequest | None) -> None:
         """Make an entity's `think` due now."""

@@ -140,6 +140,10 @@ class Zone:
         self.unshared: dict[str, Entry] = {}
         """The own entries that have changed since the neighbors were last told."""
         self.events: list[ZoneEvent] = []
+        self.own_events: dict[str, list[bytes]] = {}
+        """By avatar, its packed events since the last frames. Its player gets them wherever it is."""
+        self.events_ahead: list[tuple[str, ZoneEvent]] = []
+        """The events of entities that have teleported out and await their handovers, each with its place."""
         self.state = b""
         """The packed map of the world's state, or empty if it has none."""
         self.sent_state = b""
@@ -333,6 +337,12 @@ class Zone:
             if player is not None:
                 self.unbind(player)
 
+    def take_events_ahead(self, key: str, place: str) -> list[ZoneEvent]:
+        """Remove the `events_ahead` of an entity, and return those in the place where it has ended up."""
+        events = [event for at, event in self.events_ahead if event.entity == key and at == place]
+        self.events_ahead = [ahead for ahead in self.events_ahead if ahead[1].entity != key]
+        return events
+
     def unbind(self, player: Player) -> None:
         """Stop taking inputs from a player's connection."""
         # The connection may control another player by now, who must keep it.
@@ -350,6 +360,8 @@ class Zone:
             elif entry.cell == NOWHERE:
                 del self.entries[key]
         self.events.clear()
+        self.own_events.clear()
+        self.events_ahead = [ahead for ahead in self.events_ahead if ahead[1].entity in self.leaving]
         if not self.by_binding:
             self.visible = None
 

@@ -115,6 +115,14 @@ class Publication:
         zone.sent_state = zone.state
         zone.end_publication()
 
+    def send_last_events(self, player: Player) -> None:
+        """Send a player the events of its avatar, which is being removed before the next tick."""
+        events = self._zone.own_events.pop(player.entry.id, [])
+        if events and player.controller is not None:
+            gateway, connection = player.controller.binding
+            frame = self._pack_frame((), (), b"", _events(len(events)) + b"".join(events))
+            self._turn.world_frames(gateway, {connection: frame})
+
     def _add_frames(self, entities: VisibleEntities, events: VisibleEvents) -> list[_Oversized]:
         """Add the frames that fit their players' credit, and return the others.
 
@@ -148,6 +156,8 @@ class Publication:
             view = entities.from_column[cell_column] & entities.from_row[cell_row]
             row_mask = view & changed
             event_mask = events.from_column[cell_column] & events.from_row[cell_row]
+            if player.entry.id in events.emitted:
+                event_mask = events.with_own(player, event_mask, self._now)
 
             fields: tuple[bytes, ...] = ()
             values: tuple[bytes, ...] = ()

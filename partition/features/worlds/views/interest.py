@@ -17,6 +17,7 @@ from typing import Final
 from connserver.world.declarations import VIEW_CELLS
 from partition.features.worlds.entries import NOWHERE, Entry, Player
 from partition.features.worlds.zone import COLUMN, Zone
+from partition.messages.world_operations import ZoneEvent
 
 RECENT_TICKS: Final = 20
 
@@ -120,18 +121,41 @@ class VisibleEvents(Visible):
         self.events = zone.events[::-1]
         self.with_radius = 0
         """The mask of the events that reach only the players within their radius."""
+        self._own_events = zone.own_events
+        self.emitted = dict.fromkeys(zone.own_events, 0)
+        """By entity, the mask of its events. It has all the avatars that need `with_own`."""
         for slot, event in enumerate(self.events):
+            self.emitted[event.entity] = self.emitted.get(event.entity, 0) | 1 << slot
             self.items.append(event.data)
             self._toggle(1 << slot, zone.cell_at(event.x, event.y))
             if event.radius:
                 self.with_radius |= 1 << slot
+
+    def with_own(self, player: Player, mask: int, now: float) -> int:
+        """Return a mask in which the events of a player's avatar are exactly its `Zone.own_events`.
+
+        After a teleport they are out of view, or came with the handover. After a walk across a border, the
+        former zone shares events that it has already sent to the player.
+        """
+        key = player.entry.id
+        own = self._own_events.get(key, [])
+        in_view = mask & self.emitted[key]
+        if [self.items[slot] for slot in slots_in(in_view)] == own:
+            return mask
+        mask ^= in_view
+        x, y = player.entry.route.position(now)
+        for data in reversed(own):  # in slots that no other player sees
+            mask |= 1 << len(self.items)
+            self.items.append(data)
+            self.events.append(ZoneEvent(x, y, 0.0, data, key))
+        return mask
 
     def reaching(self, player: Player, mask: int, now: float) -> int:
         """Return a mask without the events whose radius ends before a player's avatar."""
         position = player.entry.route.position(now)
         for slot in slots_in(mask & self.with_radius):
             event = self.events[slot]
-            if dist(position, (event.x, event.y)) > event.radius:
+            if dist(position, (event.x, event.y)) > event.radius and event.entity != player.entry.id:
                 mask ^= 1 << slot
         return mask
 

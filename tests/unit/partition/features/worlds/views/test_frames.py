@@ -62,14 +62,16 @@ class Model:
             self.events.setdefault(me.id, []).extend(
                 msgpack.unpackb(event.data)[-1]
                 for event in zone.events
-                if zone.cell_at(event.x, event.y) in cells
+                if event.entity != me.id
+                and zone.cell_at(event.x, event.y) in cells
                 and not 0 < event.radius < dist(me.route.position(now), (event.x, event.y))
             )
 
     def check(self, view, *, is_complete):
         me = view.me["id"]
         rows = {key: entity._row for key, entity in view._state.entities.items()}
-        events, expected = [event.fields for event in view.events()], self.events.pop(me, [])
+        events = [event.fields for event in view.events() if event.entity != me]  # see test_events.py
+        expected = self.events.pop(me, [])
         assert rows.keys() <= self.rows[me].keys() and rows[me] == self.rows[me][me]
         assert events == [event for event in expected if is_complete or event in events]
         assert rows == self.rows[me] or not is_complete
