@@ -46,7 +46,8 @@ RECORD_LABELS = """{
   window.drawn = {};
   pen.fillText = function (text, x, y, most = Infinity) {
     const scale = this.getTransform().a * this.canvas.clientWidth / this.canvas.width;
-    const width = Math.min(most, this.measureText(text).width), size = parseFloat(/[\\d.]+px/.exec(this.font));
+    const width = Math.min(most, this.measureText(text).width);
+    const size = parseFloat(/[\\d.]+px/.exec(this.font));
     const left = x - width * { center: .5, right: 1, start: 0, left: 0 }[this.textAlign];
     const isInside = left >= 0 && y >= .7 * size && (left + width) * scale <= this.canvas.clientWidth + 1;
     drawn[text] = { pixels: size * scale, isInside };
@@ -284,7 +285,8 @@ def test_shooter_keeps_the_arena_in_view(start: Start) -> None:
     ann = game.ann
     game.enter()
     ann.run("""document.querySelector("h1").textContent = "the-longest-name-a-game-can-have";
-      scores.prepend(...Array.from({ length: 6 }, () => scores.querySelector(":not(.me, b, span)").cloneNode(true)))""")
+      const other = scores.querySelector("li:not(.me)");
+      scores.prepend(...Array.from({ length: 6 }, () => other.cloneNode(true)))""")
     for width, height in each_size(ann):
         scores = box(ann, "aside")
         assert scores["width"] * scores["height"] < 0.1 * width * height
