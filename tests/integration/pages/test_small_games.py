@@ -127,7 +127,7 @@ def start(server_of: Callable[[type[Game]], Server], screens: list[Screen]) -> I
         screen.quit()
 
 
-def box(screen: Screen, selector: str) -> dict[str, float]:
+def box(screen: Screen, selector: str) -> Any:
     return screen.run(f"document.querySelector({json.dumps(selector)}).getBoundingClientRect().toJSON()")
 
 
