@@ -143,6 +143,9 @@ class Player(Struct, eq=False):
     lost: tuple[int, int] | None = None
     """The first and last input that failed to arrive since its last move, until the client is told."""
 
+    needs_shared_events: bool = False
+    """Whether its handover could not carry its events, so that it gets those that its former zone shares."""
+
     needs_snapshot: bool = True
     slot: int = 0
     """The avatar's slot in the zone's `VisibleEntities`."""

@@ -445,6 +445,8 @@ class Homes:
         # If it has walked on meanwhile, the next tick hands it over. Doing that now could loop forever
         # while two groups run different maps.
         self._zones.index(entity, zone)
+        if handover.user and self._dispatcher.level < FeatureLevel.SAFE_RULES:
+            zone.players[entity.entity_id].needs_shared_events = True
         if handover.own_events:
             zone.own_events[entity.entity_id] = list(handover.own_events)
         for event in handover.events:

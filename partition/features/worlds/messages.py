@@ -18,6 +18,7 @@ from collections import deque
 from math import dist
 from typing import Final
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import replace
 from connserver.world.declarations import HANDOVER_MARGIN
@@ -184,6 +185,8 @@ class Messages:
         if effect.place != zone.region.place:
             return True
         if zone.region.holds(effect.x, effect.y):
+            return False
+        if self._dispatcher.level < FeatureLevel.SAFE_RULES:  # the handover could not carry the event
             return False
         entry = zone.entries.get(effect.entity)
         if entry is None:

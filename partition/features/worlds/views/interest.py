@@ -140,7 +140,8 @@ class VisibleEvents(Visible):
         key = player.entry.id
         own = self._own_events.get(key, [])
         in_view = mask & self.emitted[key]
-        if [self.items[slot] for slot in slots_in(in_view)] == own:
+        seen = [self.items[slot] for slot in slots_in(in_view)]
+        if seen == own or (player.needs_shared_events and set(own) <= set(seen)):
             return mask
         mask ^= in_view
         x, y = player.entry.route.position(now)

@@ -159,6 +159,9 @@ def test_handovers_carry_no_events_while_a_node_would_ignore_them(world, monkeyp
     ann = join(world, "ann", START)
     for group in world._cluster.groups:
         monkeypatch.setattr(group.dispatcher, "level", FeatureLevel.SAFE_RULES - 1)
+    ann.call("land.jump", goal="just across the border")
+    world.advance(1)
+    assert names(ann) == ["before", "after"]  # from the former zone, whose border it sees
     ann.call("land.jump", goal="other map")
     world.advance(1)
     assert (ann.map, names(ann)) == ("cave", [])
