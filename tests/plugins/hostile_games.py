@@ -267,7 +267,7 @@ def _shooter(folder: Path, provider: IdentityProvider) -> Stage:
 
 
 def _world(folder: Path, provider: IdentityProvider) -> Stage:
-    """Three hurt members of a guild, with offers and invitations, between merchant, banker and loot."""
+    """Two members of a guild and an invited hero, all hurt, between merchant, banker and loot."""
     scaffold(Game(name="game", gateway_port=9000), folder / "world", "world")
     island, loot = folder / "world/plugin/island.tmx", '<object id="999" type="loot" x="1760" y="2384"/>'
     island.write_text(island.read_text().replace("</objectgroup>", f"{loot}</objectgroup>"))
@@ -281,6 +281,8 @@ def _world(folder: Path, provider: IdentityProvider) -> Stage:
     stage.do(stage.bystander, "realm.offer", room="realm", give={"potion": 1}, want={"potion": 1})
     for view in views:
         world.put(view.me["id"], hp=1, guild="Owls", invitation="Owls")
+    world.put(views[1].me["id"], guild="")
+    stage.offer("object id", views[1].me["id"])
     stage.offer("object id", views[2].me["id"], *(loot["id"] for loot in views[0].entities("loot")))
     stage.offer("guild", "Owls")
     stage.offer("map", "island")
