@@ -124,7 +124,7 @@ def trade(play):
     world.put(*world.all("match"), goal=-(10**6))  # everyone earns the bonus
     with play.faults():
         for _ in play.turns(12):
-            ann.start("match.offer", room=match, to=bob.user, terms={"gold": 0})
+            ann.start("match.offer", room=match, to=bob.user, terms={"gold": 1})
             play.come_or_go(cat, match, mode="storm")
     assert {world.fields(player)["gold"] for player in newcomers if player} == {100 + 15}
     assert world.fields(ann)["gold"] == world.fields(bob)["gold"] == 100 + 15 + 25

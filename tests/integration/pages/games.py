@@ -263,7 +263,7 @@ class Trade(MatchGame):
 
     def rename(self, player: Screen, name: str) -> None:
         player.until("me.innerText && t.press(me)")
-        player.type_into("name", name)
+        player.fill("Name in the game", name)
         player.press("Rename")
         player.until(f"me.innerText === {json.dumps(name)}")
         player.press("Close")
@@ -348,7 +348,7 @@ class World(Game):
         )
 
     def shown(self, screen: Screen) -> Any:
-        return {"names": self.own_labels(screen), "note": screen.rows("#note")}
+        return {"names": self.own_labels(screen), "note": screen.rows("#message")}
 
     def expected(self) -> Any:
         return {"names": [self.name_of(player) for player in self.screens], "note": []}
