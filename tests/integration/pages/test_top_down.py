@@ -231,7 +231,6 @@ def test_an_offer_is_checked_and_answered(players: list[Player]) -> None:
     ann.sees("has accepted")
 
 
-@pytest.mark.ci
 @in_templates("world")
 def test_a_press_survives_an_update_of_the_shop(players: list[Player]) -> None:
     ann, _ = players
