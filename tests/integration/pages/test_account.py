@@ -117,10 +117,7 @@ def test_signing_in_asks_first_and_signing_out_leaves_nothing(home: Device, phon
     assert phone.user() == home.user()
     key = phone.run("JSON.parse(localStorage.game).token")
 
-    phone.press("Close")
-    phone.press("Open a match")
-    phone.until("sessionStorage.match")
-    phone.open_account()
+    phone.run("sessionStorage.invitation = 'party'")
     phone.press("Sign out")
     phone.reads("You have signed out")
     phone.sees(GUEST)

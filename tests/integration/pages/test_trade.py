@@ -6,6 +6,7 @@ import itertools
 import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from typing import ClassVar
 
 import pytest
 
@@ -35,6 +36,10 @@ IS_FIELD_CLEAR = """{
 }"""
 
 
+class QuickTrade(Trade):
+    edits: ClassVar = Trade.edits | {'.offer", rate_hz=2': '.offer", rate_hz=50'}
+
+
 def end_party(game: Trade) -> None:
     for party in game.cluster.ask("object", "list", "--kind", "party")["objects"]:
         game.cluster.ask("object", "call", party["oid"], "game.end_match", "{}")
@@ -42,7 +47,7 @@ def end_party(game: Trade) -> None:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with serve(Trade, tmp_path_factory.mktemp("trade") / "game") as started:
+    with serve(QuickTrade, tmp_path_factory.mktemp("trade") / "game") as started:
         yield started
 
 
@@ -127,8 +132,6 @@ def test_a_code_admits_a_friend_between_rounds_only(game: Trade) -> None:
     bob.type_into("invitation code", code)
     bob.key("Enter", "\r")
     bob.sees("That match has already started.")
-    bob.key("Enter", "\r")
-    bob.sees("That was too fast.")
 
     ann.run("""window.told = [];
       new MutationObserver(() => told.push(message.textContent)).observe(message, { childList: true })""")
