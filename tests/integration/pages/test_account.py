@@ -13,7 +13,7 @@ import pytest
 from tests.console.page.tab import SIZES
 from tests.integration.pages.games import Trade
 from tests.integration.pages.screen import Screen
-from tests.integration.pages.test_interruptions import Server, serve
+from tests.integration.pages.server import Server, serve
 from tests.support.browser import CHROMIUM
 from tests.support.cluster import wait_for
 

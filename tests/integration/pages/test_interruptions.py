@@ -9,13 +9,12 @@ import itertools
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import lru_cache
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
 from connserver.devtools import scaffold
-from tests.integration.client_gate import GATE, set_live
+from tests.integration.client_gate import set_live
 from tests.integration.pages.games import (
     Game,
     Gems,
@@ -28,9 +27,9 @@ from tests.integration.pages.games import (
     wait_until_equal,
 )
 from tests.integration.pages.screen import Screen
+from tests.integration.pages.server import Server, serve
 from tests.support.browser import CHROMIUM
-from tests.support.cluster import PATIENT, Cluster, new_cluster
-from tests.support.templates import edit_plugin, log_in_by_name
+from tests.support.templates import edit_plugin
 
 pytestmark = [
     pytest.mark.integration,
@@ -236,11 +235,6 @@ CASES = [
 ]
 
 
-class Server(NamedTuple):
-    cluster: Cluster
-    folder: Path
-
-
 @pytest.fixture(scope="module")
 def screens(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Screen]]:
     with (
@@ -248,20 +242,6 @@ def screens(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Screen]]:
         closing(Screen(tmp_path_factory.mktemp("bob"))) as bob,
     ):
         yield [ann, bob]
-
-
-@contextmanager
-def serve(kind: type[Game], folder: Path) -> Iterator[Server]:
-    scaffold.scaffold(scaffold.Game(name="game", gateway_port=9000), folder, kind.template)
-    log_in_by_name(folder)
-    for old, new in kind.edits.items():
-        edit_plugin(folder, old, new)
-    main = folder / "plugin/main.py"
-    main.write_text(main.read_text() + GATE + kind.addition)
-    settings = f'{PATIENT}[gateway]\nfiles = "{folder / "web"}"\n[auth]\nprovider = "{kind.logins}"\n'
-    with new_cluster(nodes=1, groups=1, plugins=[folder / "plugin"], more=settings) as cluster:
-        yield Server(cluster.up(), folder)
-        assert cluster.down() == 0
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from tests.console.page.tab import SIZES
 from tests.integration.client_gate import set_live
 from tests.integration.pages.games import Trade
 from tests.integration.pages.screen import Screen
-from tests.integration.pages.test_interruptions import Server, serve
+from tests.integration.pages.server import Server, serve
 from tests.support.browser import CHROMIUM
 
 pytestmark = [
@@ -173,6 +173,7 @@ def test_a_merchant_hears_what_has_become_of_an_offer(game: Trade) -> None:
     bob.press("No")
     ann.sees("has declined")
     offer(game, "Give 25 gold")
+    bob.sees("gives 25 gold")
     bob.press("Accept")
     ann.sees("has accepted")
     hail_bob(game)
