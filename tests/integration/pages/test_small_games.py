@@ -14,7 +14,7 @@ import pytest
 from tests.console.page.tab import SIZES
 from tests.integration.pages.games import Game, Gems, Plain, Shooter
 from tests.integration.pages.screen import Screen
-from tests.integration.pages.test_interruptions import Server, serve
+from tests.integration.pages.server import Server, serve
 from tests.support.browser import CHROMIUM
 
 pytestmark = [
