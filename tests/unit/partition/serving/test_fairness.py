@@ -166,7 +166,7 @@ def test_a_resent_request_that_is_answered_while_it_waits_does_not_run(game):
     game.reconnect()
     rows = game.calls(ANN, 10, 5)
     game.receive(rows)
-    game.worker._streams.of_gateway(70).is_caught_up = True
+    game.worker.streams.of_gateway(70).is_caught_up = True
     game.ack(0)
     game.group.reply_sender.send((70, ANN, rows[-1][2]), b"\x80")
     game.loop.run(0.2)
