@@ -121,6 +121,8 @@ def trade(play):
     with play.faults():
         newcomers = [try_login(world, f"new{number}") for number in range(6)]
         world.advance(6)
+    world.advance(3)  # a start that has failed is retried
+    assert play.only("match")["playing"]
     world.put(*world.all("match"), goal=-(10**6))  # everyone earns the bonus
     with play.faults():
         for _ in play.turns(12):

@@ -301,3 +301,17 @@ def test_the_game_can_add_a_removed_bot_again() -> None:
     assert list(host.shared(room)["ready"]) == ["host"]
     host.call("lobby.fill", room=room)
     assert list(host.shared(room)["ready"]) == ["host", "bot"]
+
+
+def test_an_automatic_start_that_has_failed_is_repeated() -> None:
+    world = TestWorld([game(wait_s=1)])
+    host, room = lobby(world)
+    world.put(room, divisor=0)
+    world.advance(2)
+    for name in ("ann", "bob", "cat"):  # the last one fills the room, which causes an attempt of its own
+        world.login(name).join("lobby")
+    world.advance(10)
+    assert len(refused_starts(host)) == 4
+    world.put(room, divisor=1)
+    world.advance(5)
+    assert host.shared(room)["playing"]
