@@ -116,7 +116,9 @@ def test_a_viewer_cannot_change_anything() -> None:
 def test_the_page_is_told_the_permissions_of_its_operator(server: ConsoleServer) -> None:
     _, answer = logged_in(server, MODERATOR).call("operations")
     rows = {row["name"]: row for row in answer["result"]["operations"]}
-    assert rows["session.kick"] == {"name": "session.kick", "harms": True, "arguments": ["user"]}
+    kick = {"name": "session.kick", "harms": True, "is_audited": True, "arguments": ["user"]}
+    assert rows["session.kick"] == kick
+    assert not rows["room.list"]["is_audited"]
     assert "object.put" not in rows
     assert (answer["result"]["operator"], answer["result"]["cluster"]) == (
         "anna",
