@@ -1,9 +1,9 @@
-// An overlay in the corner of each page that `cs-cluster dev` serves. It shows plugin output, plugin errors and browser
+// An overlay at the edge of each page that `cs-cluster dev` serves. It shows plugin output, plugin errors and browser
 // errors, and is hidden until there are any. Content is only ever assigned to textContent, never parsed as HTML.
 
-// It stays above the corner itself, where games have their buttons.
+// It stays away from the corners, where games have their buttons.
 const STYLE = `
-  :host { all: initial; position: fixed; right: 8px; bottom: 88px; z-index: 2147483647; max-width: min(44rem, calc(100vw - 16px)); }
+  :host { all: initial; position: fixed; right: 8px; top: 38%; z-index: 2147483647; max-width: min(44rem, calc(100vw - 16px)); }
   :host([hidden]) { display: none; }
   * { box-sizing: border-box; font: 12px/1.5 ui-monospace, monospace; }
   button { display: block; max-width: 100%; margin-left: auto; padding: 3px 10px; border: 0; border-radius: 12px; color: #fff;

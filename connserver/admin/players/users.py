@@ -47,7 +47,7 @@ _parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullma
 """A cursor that continues a search of chosen names has the number of a `NameScan`, and an object id."""
 
 
-class User(UserRow):
+class User(UserRow, kw_only=True):
     """A stored user, and the group that owns it. The chosen names are set if the user has them."""
 
     group: int

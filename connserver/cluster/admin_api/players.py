@@ -23,6 +23,7 @@ from connserver.cluster.admin_api.objects import StoredObject
 from connserver.cluster.states import ErasurePhaseName
 from connserver.errors import StateChanged
 from connserver.limits import ADMIN_ROWS, ROOM_NAME_CHARS, USER_NAME_CHARS
+from connserver.protocol.records import fallback
 from connserver.util.quantities import counted
 
 RequiredUserName: TypeAlias = Annotated[
@@ -43,6 +44,8 @@ class UserRow(AdminRecord):
     connected: bool
     rooms: list[str]
     roles: list[str]
+    worlds: list[str] = fallback([])
+    """Those of `rooms` that are worlds."""
 
 
 class UserPage(Page[UserRow]):

@@ -2,7 +2,8 @@
 
 import { parse, stringify } from "./exact.js";
 
-const UNREACHABLE = "The console is not responding. The game may still be running. Run `cs-cluster console` again and open the URL it prints.";
+const UNREACHABLE = "The console is not responding. The game may still be running. Unless `apply` or an upgrade is restarting the console, "
+  + "run `cs-cluster console` again and open the URL it prints.";
 
 /** A failed call. `message` says what to do; the values of `code` are in connserver/console/server.py. */
 export class Failure extends Error {

@@ -1,5 +1,6 @@
 /* Displays and edits the fields of an object. */
 
+import { Answer } from "./answer.js";
 import { stringify, parse } from "./exact.js";
 import { html } from "./html.js";
 import { nameOf } from "./names.js";
@@ -85,3 +86,10 @@ export const Fields = ({ object, isEditable }) => {
         </div>`)}
     </dl>`;
 };
+
+export const FastFields = ({ oid }) => html`
+  <${Answer} operation="object.transients" with=${{ oid }}>${(object) => Object.keys(object.fields).length > 0 && html`
+    <section aria-labelledby="fast">
+      <h2 id="fast">Fast and transient fields</h2>
+      <${Fields} object=${object} />
+    </section>`}<//>`;

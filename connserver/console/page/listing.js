@@ -33,7 +33,7 @@ class Rows extends Answer {
     return html`
       ${failure && html`<${ErrorMessage} text=${failure.message} refresh=${this.load} />`}
       <p class="count" role="status">
-        ${result && `${count(rows.length, what, many)}${total > rows.length ? ` of ${number(total)}` : ""}${pageText}`}
+        ${result && `${count(rows.length, what, many)}${total > rows.length && !Object.keys(this.props.with).length ? ` of ${number(total)}` : ""}${pageText}`}
         ${!result && !failure && (partial ? html`Searching… ${count(rows.length, what, many)} so far
           <button type="button" class="quiet" onClick=${() => this.setState({ isStopped: true })}>Stop</button>` : "Loading…")}
       </p>

@@ -1,14 +1,15 @@
-/* The display names of players. They are fetched in batches as pages mention login names, and again once they are old. */
+/* The display names of players. They are fetched in batches as pages mention login names, and again if the game data has changed. */
 
 import { to } from "./address.js";
 import { call } from "./api.js";
-import { names } from "./cells.js";
+import { live, names } from "./cells.js";
 import { html } from "./html.js";
 
-const MAX_AGE_MS = 20_000;
 const BATCH_SIZE = 200;
 
-const askedAt = new Map(), wanted = [];
+/* By login name, the revision at which it was last asked for. */
+const askedAt = new Map();
+const wanted = [];
 
 const fetchWanted = async () => {
   while (wanted.length) {
@@ -16,14 +17,16 @@ const fetchWanted = async () => {
     const reply = await call("user.names", { users }).catch(() => null);  // the login names will do meanwhile
     if (!reply) continue;
     const fetched = new Map(Object.entries(reply.names));
+    if (users.every((user) => fetched.get(user) === names.value.get(user))) continue;
     names.set(new Map([...names.value, ...users.map((user) => [user, fetched.get(user)])]));
   }
 };
 
 /** Returns a player's display name, or else the login name. */
 export const nameOf = (user) => {
-  if (Date.now() - (askedAt.get(user) ?? 0) > MAX_AGE_MS) {
-    askedAt.set(user, Date.now());
+  const { revision = "" } = live.value;
+  if (askedAt.get(user) !== revision) {
+    askedAt.set(user, revision);
     if (wanted.push(user) === 1) setTimeout(fetchWanted);
   }
   return names.value.get(user) ?? user;

@@ -3,7 +3,7 @@
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
 import { setQuery } from "./cells.js";
-import { Fields, readFields, titleOf } from "./fields.js";
+import { FastFields, Fields, readFields, titleOf } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
@@ -85,6 +85,7 @@ const ObjectPage = ({ object }) => html`
   ${object.damaged
     ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that contains it.</p>`
     : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} isEditable /></section>`}
+  <${FastFields} oid=${object.body ?? object.oid} />
   <${History} operation="object.history" with=${{ oid: object.oid }} />`;
 
 export const ObjectView = ({ name }) => html`

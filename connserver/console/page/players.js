@@ -17,15 +17,17 @@ import { listed } from "./words.js";
 
 const Presence = ({ connected }) => html`<span class=${connected ? "on" : "off"}>${connected ? "online" : "offline"}</span>`;
 
-const Rooms = ({ rooms }) => rooms.map((room, index) => html`${index > 0 && ", "}<a href=${to(["rooms", room])}>${room}</a>`);
+/** A player's rooms and worlds, without the server's own rooms, such as those of watched objects. */
+const Rooms = ({ rooms, worlds = [] }) => rooms.filter((room) => !room.startsWith("cs.")).map((room, index) => html`
+  ${index > 0 && ", "}<a href=${worlds.includes(room) ? to(["worlds"], { world: room }) : to(["rooms", room])}>${room}</a>`);
 
-const rowOf = ({ user, account, display_name: displayName, oid, connected, rooms, roles }) => ({
+const rowOf = ({ user, account, display_name: displayName, oid, connected, rooms, worlds, roles }) => ({
   key: oid,
   cells: [
     html`<a href=${to(["players", user])}>${displayName ?? user}</a>${displayName && html`<br /><small>${user}</small>`}`,
     account,
     html`<${Presence} connected=${connected} />`,
-    html`<${Rooms} rooms=${rooms} />`,
+    html`<${Rooms} rooms=${rooms} worlds=${worlds} />`,
     listed(roles),
   ],
 });
@@ -130,7 +132,7 @@ const Route = ({ partition, group, node, gateways }) => html`
 
 /** Every action names the player by login name, which nobody else can take. */
 const PlayerPage = ({ details }) => {
-  const { user, account, oid, connected, rooms, roles } = details.player;
+  const { user, account, oid, connected, rooms, worlds, roles } = details.player;
   return html`
     ${details.name_conflicts.length > 0 && html`<${NameConflicts} user=${user} />`}
     <p class="facts">
@@ -139,7 +141,7 @@ const PlayerPage = ({ details }) => {
     </p>
     <p class="facts">
       <${Presence} connected=${connected} />
-      ${rooms.length > 0 && html`<span>in <${Rooms} rooms=${rooms} /></span>`}
+      ${rooms.length > 0 && html`<span>in <${Rooms} rooms=${rooms} worlds=${worlds} /></span>`}
       <a href=${to(["objects", oid])}>object ${oid}</a>
     </p>
     <${Route} ...${details.route} />

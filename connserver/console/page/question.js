@@ -5,6 +5,9 @@ import { call, may, session } from "./api.js";
 import { question, notify } from "./cells.js";
 import { Component, html, Message, ErrorMessage } from "./html.js";
 
+/* A dialog cannot be confirmed sooner, so that a double press of its button does not answer it. */
+const READING_MS = 500;
+
 /** A button that runs `operation` with the arguments `with`. It is hidden if the operator may not use the operation.
  * An argument `based_on` has the state that the operator sees, and makes the server refuse if that is outdated.
  *
@@ -28,7 +31,8 @@ export class ActionButton extends Component {
     return { title: `${label ?? children}?`, button: children, fields: [], ...ask, operation, args, done, then };
   }
 
-  click = () => {
+  click = ({ detail: clicks }) => {
+    if (clicks > 1) return;
     if (this.props.ask || session.operations.get(this.props.operation).harms) question.set(this);
     else runAction(this.action, {}).catch((failure) => notify(failure.message, { tone: "bad" }));
   };
@@ -76,7 +80,7 @@ export class ConfirmDialog extends Component {
 
   async prepare(action) {
     try {
-      const prepared = await action.prepare?.();
+      const [prepared] = await Promise.all([action.prepare?.(), new Promise((resolve) => { setTimeout(resolve, READING_MS); })]);
       const next = { ...action, ...prepared, args: { ...action.args, ...prepared?.args } };
       // An edit of an outdated value would overwrite the change that the operator has not seen.
       const isUnchanged = ({ name, value }) => this.state.action.fields.some((field) => field.name === name && field.value === value);

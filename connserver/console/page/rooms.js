@@ -2,7 +2,7 @@
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
-import { Fields } from "./fields.js";
+import { FastFields, Fields } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
@@ -44,13 +44,6 @@ const Members = ({ room, title, spectators = false }) => html`
     <${Listing} operation="room.who" with=${{ room, spectators }} part="members" what="member" head=${["name"]} row=${memberOf}
       empty="No members." />
   </section>`;
-
-const FastFields = ({ oid }) => html`
-  <${Answer} operation="object.transients" with=${{ oid }}>${(object) => Object.keys(object.fields).length > 0 && html`
-    <section aria-labelledby="fast">
-      <h2 id="fast">Fast and transient fields</h2>
-      <${Fields} object=${object} />
-    </section>`}<//>`;
 
 const RoomPage = ({ room: { room, members, spectators = 0, seq, object } }) => html`
   <p class="facts">

@@ -39,13 +39,13 @@ const Square = ({ zone, map, isLabelled }) => {
   const size = map.zone_size, x = zone.column * size, y = zone.row * size;
   const unit = Math.max(map.width, map.height) / 45;
   const opacity = zone.is_awake ? 0.25 + 0.5 * Math.min(1, zone.load / FULL_LOAD) : 0.1;
-  const lines = zone.is_awake ? [count(zone.players, "player"), percent(zone.load)] : [];
+  const lines = [`group ${zone.group}`, count(zone.players, "player"), percent(zone.load)];
   return html`
     <g>
       <title>Zone ${zone.column},${zone.row} in group ${zone.group}: ${summary(zone)}</title>
       <rect x=${x} y=${y} width=${Math.min(size, map.width - x)} height=${Math.min(size, map.height - y)}
         fill=${colourOf(zone.group)} fill-opacity=${opacity} />
-      ${isLabelled && [`group ${zone.group}`, ...lines].map((line, index) => html`
+      ${isLabelled && zone.is_awake && lines.map((line, index) => html`
         <text x=${x + unit / 2} y=${y + unit * (1.3 + 1.2 * index)} font-size=${unit}>${line}</text>`)}
     </g>`;
 };
@@ -92,7 +92,7 @@ const HEAD = ["zone", ...["group", "players", "entities", "ghosts", "load"].map(
 
 const WorldsPage = ({ maps, zones, unavailable, query }) => {
   if (!maps.length) return html`<p>No attached plugin has a world.</p>`;
-  const shown = maps.find(({ world, map }) => world === query.world && map === query.map) ?? maps[0];
+  const shown = maps.find(({ world, map }) => world === query.world && map === (query.map ?? map)) ?? maps[0];
   return html`
     <p class="facts">${maps.map((each) => (each === shown
       ? html`<strong>${each.world}: ${each.map}</strong>`

@@ -70,6 +70,7 @@ def test_an_edit_does_not_erase_a_purchase(tab: Tab, cluster: Cluster, voice: Vo
     tab.press("Edit ships")
     tab.fill("ships", '["skiff", "barge"]')
     voice.good("shop.buy", ship="galleon", id=2)
+    tab.until("t.find('Save ships')")
     tab.key("Enter", "\r")
     tab.sees('the field ships is now ["skiff", "galleon"]')
     tab.press("Start over")

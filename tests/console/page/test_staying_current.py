@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console.page.answers import GUEST, change, room, thing
+from tests.console.page.answers import GUEST, change, player, room, thing
 from tests.console.page.canned import CannedConsole, go
 from tests.console.page.tab import Tab
 from tests.support.browser import CHROMIUM
@@ -61,7 +61,7 @@ def test_an_idle_cluster_is_asked_only_for_its_status(timeless_tab: Tab, console
     wait_for_polls(console, 2)
     console.calls.clear()
     wait_for_polls(console, 3)
-    assert {name for name, _ in console.calls} <= {"live", "user.names"}
+    assert {name for name, _ in console.calls} == {"live"}
     tab.sees("Live")
 
 
@@ -90,6 +90,7 @@ def test_an_update_keeps_the_focus_and_half_typed_text(tab: Tab, console: Canned
     console.commit()
     tab.until("document.querySelector('.fields code').innerText === '8'")
     tab.send("Input.insertText", text="ld")
+    tab.until("t.find('Save title')")
     tab.key("Enter", "\r")
     tab.until(NO_DIALOG)
     assert console.sent("object.put")[0]["fields"] == {"title": "the Bold"}
@@ -156,6 +157,34 @@ def test_back_closes_a_dialog_and_returns_to_the_same_page_of_a_list(tab: Tab) -
     tab.until("document.querySelector('dialog')")
     tab.run("history.back()")
     tab.until(f"{NO_DIALOG} && t.find('player-77')")
+
+
+def test_a_double_press_does_not_confirm_a_dialog(tab: Tab) -> None:
+    go(tab, "#/players/ann")
+    tab.until("t.find('Reset password…')")
+    is_ready_at_once = """new Promise((resolve) => {
+        t.find("Reset password…").click();
+        setTimeout(() => resolve(Boolean(t.find("Create password"))), 150);
+    })"""
+    assert tab.run(is_ready_at_once) is False
+    tab.press("Cancel")
+
+
+def test_a_display_name_follows_the_game(tab: Tab, console: CannedConsole) -> None:
+    go(tab, f"#/players/{GUEST}")
+    tab.until("t.find('Ban Sharky…')")
+    console.answers["user.names"] = lambda _: {"names": {GUEST: "Dolphin"}}
+    console.commit()
+    tab.until("document.querySelector('main h1').innerText === 'Dolphin'")
+    tab.open(console.url)  # it forgets the name
+
+
+def test_a_players_world_links_to_its_map(tab: Tab, console: CannedConsole) -> None:
+    hero = {**player(1), "rooms": ["cs.watch:5bca", "realm"], "worlds": ["realm"]}
+    console.answers["user.list"] = lambda _: {"users": [hero], "next": ""}
+    go(tab, "#/players")
+    tab.until("t.find('realm').hash === '#/worlds?world=realm'")
+    assert "cs.watch" not in tab.run("document.body.innerText")
 
 
 def test_a_one_time_password_outlasts_the_next_notice(tab: Tab) -> None:

@@ -108,7 +108,7 @@ class Plain(Game):
         return self.own_labels(screen)
 
     def expected(self) -> Any:
-        return [f"{name} {stars} ★" for name, stars in self.scores()]
+        return [f"{name}: {stars} ★" for name, stars in self.scores()]
 
 
 class Shooter(Game):

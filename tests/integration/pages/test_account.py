@@ -186,6 +186,15 @@ def test_a_password_reset_signs_out_a_player_at_sea(home: Device, server: Server
     home.check_playable()
 
 
+def test_a_new_password_signs_out_only_the_other_devices(home: Device, phone: Device) -> None:
+    phone.sign_in(home.register())
+    phone.press("Change my password")
+    phone.submit("Change it", old=PASSWORD, new="eight salty seas")
+    phone.reads("Your password has been changed")
+    home.reads("You were signed out")
+    phone.check_playable()
+
+
 def test_a_kick_and_a_ban_are_explained_and_keep_the_guest(home: Device, server: Server) -> None:
     user = home.user()
     server.cluster.ask("session", "kick", user)
@@ -196,21 +205,22 @@ def test_a_kick_and_a_ban_are_explained_and_keep_the_guest(home: Device, server:
     home.sees("You are banned: piracy")
     home.reload()
     home.sees("You are banned: piracy")
+    home.key("Escape")
+    home.key("Escape")
+    home.until("document.querySelector('dialog:modal')")
     assert home.user() == user
     assert home.problems == []
 
 
-def test_a_second_tab_follows_the_first(home: Device, phone: Device) -> None:
-    account = home.register()
+def test_a_sign_out_ends_the_game_in_a_second_tab(home: Device, phone: Device) -> None:
+    phone.sign_in(home.register())
     phone.send("Runtime.evaluate", expression="void open(location.href, 'second')", userGesture=True)
     second = "open('', 'second').document"
     phone.send("Page.bringToFront")
     phone.until(f"{second}.getElementById('me').textContent")
-    phone.sign_in(account)
-    phone.until(f"{second}.body.textContent.includes('You are signed in as {account}')")
     phone.press("Sign out")
+    phone.until(f"{second}.body.textContent.includes('signed in or out in another tab')")
     phone.reads("You have signed out")
-    phone.until(f"{second}.body.textContent.includes('{GUEST}')")
     assert phone.user() != home.user()
     phone.run("open('', 'second').close()")
 

@@ -247,7 +247,7 @@ def test_plain_fits_every_screen(start: Start) -> None:
     ann = start(StrictPlain, LONG_NAME).ann
     ann.until("t.find('Collect a star')")
     tap(ann, "#field", 0.97, 0.03)
-    ann.until(f"device.labels['{ann.name} 0 ★'][1] < 80")
+    ann.until(f"device.labels['{ann.name}: 0 ★'][1] < 80")
     for width, height in each_size(ann):
         assert_field_fills_the_screen(ann, width, height)
         assert box(ann, "#collect")["bottom"] <= height

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -92,14 +90,11 @@ class Player(Screen):
         self.send("Input.dispatchMouseEvent", type="mouseReleased", **mouse)
 
     def check_layout(self, name: str) -> None:
-        """With PICTURES in the environment, it also saves screenshots in that folder."""
         faults = []
         for width, height in (*SIZES, SIZES[1]):
             self.send("Emulation.setTouchEmulationEnabled", enabled=width < 1000)
             self.look(width=width, height=height)
             self.until(f"innerWidth === {width} && scene.width === {width}")
-            if folder := os.environ.get("PICTURES"):
-                self.picture(Path(folder) / f"{self.run('world.name')}-{name}-{width}.png")
             faults += [f"{name} at {width}: {fault}" for fault in self.layout_faults()]
         assert not faults, "\n".join(faults)
 
@@ -279,6 +274,7 @@ def test_a_guild_from_founding_to_leaving(players: list[Player]) -> None:
     bob.press("Take")
     ann.until("/(^|\\s)0 gold/.test(panel.innerText)")
     ann.press("Leave the guild")
+    ann.until("t.find('Leave').dispatchEvent(new MouseEvent('click', { detail: 2 }))")  # of a double click
     ann.check_layout("leave")
     ann.press("Leave")
     ann.sees("You have left")
