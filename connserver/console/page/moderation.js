@@ -33,6 +33,7 @@ const Penalty = ({ penalty, user }) => {
     const existing = activePenalty(penalties, penalty);
     return {
       args: { based_on: existing },
+      fields: [DURATION, REASON],
       ...(existing && {
         preview: `${name} is already ${past} ${describeEnd(existing)}, by ${existing.by}. The new duration replaces that, even if it is shorter.`,
         fields: [{ ...DURATION, kind: [["", "Choose…"], ...DURATIONS], value: "" }, { ...REASON, value: existing.because }],
@@ -40,7 +41,7 @@ const Penalty = ({ penalty, user }) => {
     };
   };
   const ask = {
-    title: `${verb} ${fullNameOf(user)}?`, text, button: `${verb} ${name}`, fields: [DURATION, REASON], prepare,
+    title: `${verb} ${fullNameOf(user)}?`, text, button: `${verb} ${name}`, prepare,
     read: ({ for_s: time, because }) => ({ for_s: time === "permanent" ? null : Number(time), because: because.trim() }),
   };
   const done = (result) => `${name} is ${past} ${describeEnd(result)}.`;

@@ -15,7 +15,7 @@ const READING_MS = 500;
  *   `title`, `text`, `button`: its wording, which should name the affected thing;
  *   `fields`: [{name, title, value, kind: "text" | "long" or a list of [value, title], hint, isOptional}];
  *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
- *   `prepare()`: reads the present state, and returns a `preview` of the effect, further `args`, or other `fields`;
+ *   `prepare()`: reads the present state, and returns a `preview` of the effect, further `args`, or the `fields`;
  *   `isPlanOnPage`: the operator must review the page, not only the dialog, after a refusal as outdated;
  *   `consents`: [{title, name}]: if the action is refused for lack of the argument `name`, a checkbox offers to repeat it with that.
  * `done(result)` returns the notice to show, as a string or [text, [link text, URL]]. `then(result)` is called last. */
@@ -79,13 +79,16 @@ export class ConfirmDialog extends Component {
   }
 
   async prepare(action) {
+    const isRead = new Promise((resolve) => { setTimeout(resolve, READING_MS); });
     try {
-      const [prepared] = await Promise.all([action.prepare?.(), new Promise((resolve) => { setTimeout(resolve, READING_MS); })]);
+      const prepared = await action.prepare?.();
       const next = { ...action, ...prepared, args: { ...action.args, ...prepared?.args } };
       // An edit of an outdated value would overwrite the change that the operator has not seen.
       const isUnchanged = ({ name, value }) => this.state.action.fields.some((field) => field.name === name && field.value === value);
       const edits = Object.fromEntries(next.fields.filter(isUnchanged).map(({ name }) => [name, this.state.edits[name]]));
-      this.setState({ action: next, edits, phase: "ready" });
+      this.setState({ action: next, edits });
+      await isRead;
+      this.setState({ phase: "ready" });
     } catch (failure) {
       this.setState({ phase: "outdated", problem: failure.message });
     }

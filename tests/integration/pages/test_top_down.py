@@ -115,6 +115,7 @@ def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
     edit_plugin(folder, "\n    def refresh_name(", CHEATS)
     if request.param == "world":
         edit_plugin(folder, '.invite", rate_hz=1', '.invite", rate_hz=50')
+        edit_plugin(folder, '.found", rate_hz=1', '.found", rate_hz=50')
     else:
         edit_plugin(folder, "DAY_S = 120", "DAY_S = 1200")
     settings = f'{PATIENT}[gateway]\nfiles = "{folder / "web"}"\n[auth]\nprovider = "plugin"\n'
