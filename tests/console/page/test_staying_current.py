@@ -45,6 +45,7 @@ def test_a_room_follows_the_game_until_it_ends(tab: Tab, console: CannedConsole)
     console.answers["room.who"] = lambda _: {"members": [GUEST], "next": ""}
     console.commit()
     tab.sees("Sharky")
+    tab.until("document.querySelector('.facts').innerText.startsWith('1 member')")
     tab.press("Close room…")
     tab.sees("1 member will be removed")
     console.refusals["room.get"] = "not_found", "there is no room lobby"
