@@ -293,4 +293,4 @@ def _random_letters(ctx: Context, count: int) -> str:
 
 
 def _no_room(invitation: str) -> Refused:
-    return Refused("no_room", f"no room has the code {invitation}" if invitation else "that is not a code")
+    return Refused("no_room", f"no room has the code {invitation}")
