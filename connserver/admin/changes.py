@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from connserver.admin.client import Admin
 from connserver.admin.objects import resolve_object
 from connserver.admin.operations import Effect, Limit, Name, operation
@@ -47,4 +50,7 @@ def user_history(
         oid = named_id("user", identify_user(retrying, user))
         if moment is not None:
             return object_at(history, oid, moment)
-        return change_list(*last_actions(history, oid, start, limit), history.start_of(history.groups))
+        listed = change_list(*last_actions(history, oid, start, limit), history.start_of(history.groups))
+        kinds = {row.kind for row in listed.changes}
+        skipped = sorted(kind for kind in kinds if history.declarations.undo_policy(kind) == "skip")
+        return replace(listed, skipped_kinds=skipped or UNSET)

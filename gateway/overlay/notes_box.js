@@ -1,15 +1,15 @@
 // An overlay at the edge of each page that `cs-cluster dev` serves. It shows plugin output, plugin errors and browser
 // errors, and is hidden until there are any. Content is only ever assigned to textContent, never parsed as HTML.
 
-// It stays away from the corners, where games have their buttons.
+// Games have their buttons in the corners and at the sides, so it hangs from the top edge.
 const STYLE = `
-  :host { all: initial; position: fixed; right: 8px; top: 38%; z-index: 2147483647; max-width: min(44rem, calc(100vw - 16px)); }
+  :host { all: initial; position: fixed; top: 0; left: 50%; translate: -50%; width: max-content; z-index: 2147483647; max-width: min(44rem, calc(100vw - 16px)); }
   :host([hidden]) { display: none; }
   * { box-sizing: border-box; font: 12px/1.5 ui-monospace, monospace; }
-  button { display: block; max-width: 100%; margin-left: auto; padding: 3px 10px; border: 0; border-radius: 12px; color: #fff;
+  button { display: block; max-width: 100%; margin: auto; padding: 0 10px; border: 0; border-radius: 0 0 8px 8px; color: #fff;
     background: #444c; cursor: pointer; overflow: hidden; text-overflow: ellipsis; white-space: nowrap; }
   button.error { background: #b3261e; }
-  ol { max-height: 50vh; margin: 0 0 6px; padding: 8px 12px; overflow: auto; list-style: none; border-radius: 8px; color: #eee;
+  ol { max-height: 50vh; margin: 6px 0 0; padding: 8px 12px; overflow: auto; list-style: none; border-radius: 8px; color: #eee;
     background: #1d1d20f2; white-space: pre-wrap; overflow-wrap: anywhere; }
   ol[hidden] { display: none; }
   .error { color: #ffb4ab; }
@@ -27,7 +27,7 @@ const make = (name, text = "", look = "") => {
   return made;
 };
 const list = make("ol"), button = make("button");
-root.append(make("style", STYLE), list, button);
+root.append(make("style", STYLE), button, list);
 list.hidden = host.hidden = true;
 button.title = "Plugin output and errors (cs-cluster dev)";
 button.onclick = () => { list.hidden = !list.hidden; show(); };

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
+from msgspec import UNSET, UnsetType
+
 from connserver.admin.history.change import Change, Fields, fields_of, name_of
 from connserver.admin.history.differences import differences
 from connserver.admin.history.reading import HistoryReader
@@ -55,6 +57,8 @@ class ChangeList(AdminRecord):
     more: bool
     complete_since: str = ""
     """The time since which the history has every change, in ISO 8601."""
+    skipped_kinds: list[str] | UnsetType = UNSET
+    """In a user's history, the listed kinds that undo skips. Most are the bookkeeping of parts."""
 
 
 class PaymentList(ChangeList, kw_only=True):

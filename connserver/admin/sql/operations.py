@@ -19,7 +19,6 @@ from connserver.admin.roles import OPERATOR
 from connserver.admin.sql.csv_format import csv_line
 from connserver.admin.sql.restricted_query import MAX_RESULT_BYTES, run_restricted
 from connserver.cluster.admin_api.base import AdminRecord, GameValue
-from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError, FeatureOff
 from connserver.limits import SQL_DEFAULT_ROWS, SQL_MAX_ROWS, SQL_TIMEOUT_S
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
@@ -160,9 +159,10 @@ def _session(admin: Admin, timeout_s: int) -> Iterator[tuple[BoundedConnection, 
 
 
 def _why_no_views(admin: Admin) -> ClusterError:
-    if active_config(admin.config).storage.sql_views:
+    if admin.config.storage.sql_views:
         return ClusterError(
-            "the SQL views are not built yet; `cs-cluster status` shows the progress of the process sql"
+            "the SQL views are not built yet; `cs-cluster status` shows the progress of the process sql, "
+            "which starts with `cs-cluster apply` or a restart of `dev`"
         )
     return FeatureOff(
         "the SQL views are off; set `sql_views = true` under [storage], and run `cs-cluster apply`, or "

@@ -63,7 +63,7 @@ const EditButton = ({ object, name, value }) => {
     button: `Save ${name}`,
     fields: [{
       name: "value", title: name, kind: text.length < MAX_INLINE_CHARS && !text.includes("\n") ? "text" : "long",
-      value: text, isOptional: isText, hint: isText ? "" : "JSON, of the same type as the current value.",
+      value: text, isOptional: isText, autofocus: true, hint: isText ? "" : "JSON, of the same type as the current value.",
     }],
     read: (typed) => ({ fields: { [name]: readValue(typed.value, value) } }),
   };

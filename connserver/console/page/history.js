@@ -41,21 +41,27 @@ export const Changes = ({ changes, caption, control = null }) => html`
 
 /** The latest changes of an object or a player, and its state at an earlier time. `operation` and `with` select it. */
 export class History extends Component {
-  state = { limit: INITIAL_LIMIT, at: "" };
+  state = { limit: INITIAL_LIMIT, at: "", showsAll: false };
 
-  render({ operation, with: args }, { limit, at }) {
+  render({ operation, with: args }, { limit, at, showsAll }) {
     if (!may(operation)) return null;
     const onTimeChange = (event) => {
       const typed = event.target.value;
       this.setState({ at: typed && new Date(typed).toISOString() });
     };
+    const table = (changes, skippedKinds = []) => {
+      const main = changes.filter(({ kind }) => !skippedKinds.includes(kind)), hidden = changes.length - main.length;
+      return html`
+        ${hidden > 0 && html`
+          <label><input type="checkbox" checked=${showsAll} onChange=${() => this.setState({ showsAll: !showsAll })} />
+            ${" "}Also show ${count(hidden, "change")} of rankings, chats and other records that undo skips</label>`}
+        <${Changes} caption="Changes, newest first" changes=${(showsAll ? changes : main).toReversed()} control=${may("undo.run") && undoLink} />`;
+    };
     return html`
       <section aria-labelledby="history">
         <h2 id="history">History</h2>
-        <${Answer} operation=${operation} with=${{ ...args, limit }}>${({ changes, more, complete_since }) => html`
-          ${changes.length
-            ? html`<${Changes} caption="Changes, newest first" changes=${[...changes].reverse()} control=${may("undo.run") && undoLink} />`
-            : html`<p class="empty">No changes in the history.</p>`}
+        <${Answer} operation=${operation} with=${{ ...args, limit }}>${({ changes, more, complete_since, skipped_kinds }) => html`
+          ${changes.length ? table(changes, skipped_kinds) : html`<p class="empty">No changes in the history.</p>`}
           ${!more && complete_since && html`<p class="hint">The history begins at ${formatTime(complete_since)}.</p>`}
           ${more && limit < MAX_LIMIT && html`
             <button type="button" onClick=${() => this.setState({ limit: Math.min(MAX_LIMIT, limit * 5) })}>Show earlier changes</button>`}

@@ -5,15 +5,12 @@ import { call, may, session } from "./api.js";
 import { question, notify } from "./cells.js";
 import { Component, html, Message, ErrorMessage } from "./html.js";
 
-/* A dialog cannot be confirmed sooner, so that a double press of its button does not answer it. */
-const READING_MS = 500;
-
 /** A button that runs `operation` with the arguments `with`. It is hidden if the operator may not use the operation.
  * An argument `based_on` has the state that the operator sees, and makes the server refuse if that is outdated.
  *
  * `ask` describes the confirmation dialog:
  *   `title`, `text`, `button`: its wording, which should name the affected thing;
- *   `fields`: [{name, title, value, kind: "text" | "long" or a list of [value, title], hint, isOptional}];
+ *   `fields`: [{name, title, value, kind: "text" | "long" or a list of [value, title], hint, isOptional, autofocus}];
  *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
  *   `prepare()`: reads the present state, and returns a `preview` of the effect, further `args`, or the `fields`;
  *   `isPlanOnPage`: the operator must review the page, not only the dialog, after a refusal as outdated;
@@ -31,10 +28,12 @@ export class ActionButton extends Component {
     return { title: `${label ?? children}?`, button: children, fields: [], ...ask, operation, args, done, then };
   }
 
-  click = ({ detail: clicks }) => {
-    if (clicks > 1) return;
-    if (this.props.ask || session.operations.get(this.props.operation).harms) question.set(this);
-    else runAction(this.action, {}).catch((failure) => notify(failure.message, { tone: "bad" }));
+  click = async ({ detail: clicks }) => {
+    if (clicks > 1 || this.isRunning) return;
+    if (this.props.ask || session.operations.get(this.props.operation).harms) return question.set(this);
+    this.isRunning = true;
+    await runAction(this.action, {}).catch((failure) => notify(failure.message, { tone: "bad" }));
+    this.isRunning = false;
   };
 
   render({ operation, variant = "", label, children }) {
@@ -51,8 +50,10 @@ const runAction = async ({ operation, args, done, then }, typed) => {
   void refreshPage();
 };
 
-const Field = ({ name, title, kind = "text", value, hint, isOptional, change }) => {
-  const args = { id: `field-${name}`, name, value, required: !isOptional, onInput: change, "aria-describedby": hint && `hint-${name}` };
+const Field = ({ name, title, kind = "text", value, hint, isOptional, autofocus, change }) => {
+  const args = {
+    id: `field-${name}`, name, value, autofocus, required: !isOptional, onInput: change, "aria-describedby": hint && `hint-${name}`,
+  };
   const input = Array.isArray(kind)
     ? html`<select ...${args}>${kind.map(([option, text]) => html`<option value=${option}>${text}</option>`)}</select>`
     : kind === "long"
@@ -70,7 +71,8 @@ export class ConfirmDialog extends Component {
 
   componentDidMount() {
     this.dialog.showModal();
-    (this.dialog.querySelector("input, textarea, select") ?? this.dialog.querySelector("[data-cancel]")).focus();
+    // A second Enter on the button must not confirm the dialog, so it goes to an empty field or to Cancel.
+    this.dialog.querySelector("[autofocus], input:invalid, [data-cancel]").focus();
     void this.prepare(this.state.action);
   }
 
@@ -79,16 +81,13 @@ export class ConfirmDialog extends Component {
   }
 
   async prepare(action) {
-    const isRead = new Promise((resolve) => { setTimeout(resolve, READING_MS); });
     try {
       const prepared = await action.prepare?.();
       const next = { ...action, ...prepared, args: { ...action.args, ...prepared?.args } };
       // An edit of an outdated value would overwrite the change that the operator has not seen.
       const isUnchanged = ({ name, value }) => this.state.action.fields.some((field) => field.name === name && field.value === value);
       const edits = Object.fromEntries(next.fields.filter(isUnchanged).map(({ name }) => [name, this.state.edits[name]]));
-      this.setState({ action: next, edits });
-      await isRead;
-      this.setState({ phase: "ready" });
+      this.setState({ action: next, edits, phase: "ready" });
     } catch (failure) {
       this.setState({ phase: "outdated", problem: failure.message });
     }
@@ -140,7 +139,8 @@ export class ConfirmDialog extends Component {
             <label key=${name}><input type="checkbox" checked=${Boolean(given[name])}
               onChange=${() => this.setState({ given: { ...given, [name]: !given[name] } })} /> ${label}</label>`)}
           <div class="buttons">
-            <button type="submit" class="main" disabled=${phase !== "ready"}>${isRunning ? "Working…" : button}</button>
+            <button type="submit" class="main" disabled=${phase !== "ready"}
+              onClick=${(event) => event.detail > 1 && event.preventDefault()}>${isRunning ? "Working…" : button}</button>
             ${phase === "outdated" && html`<button type="button" onClick=${this.startOver}>Start over</button>`}
             <button type="button" data-cancel disabled=${isRunning} onClick=${this.close}>Cancel</button>
           </div>

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -79,7 +80,7 @@ def test_an_edit_does_not_erase_a_purchase(tab: Tab, cluster: Cluster, voice: Vo
     tab.press("Save ships")
     tab.sees("operator anna")
     assert cluster.ask("object", "show", f"user:{ann}")["fields"]["ships"] == ["galleon"]
-    assert "cs.timer" not in tab.run("document.body.innerText")
+    assert not re.search("cs.timer|noon-|week-", tab.run("document.body.innerText"))
 
 
 def test_a_ban_does_not_replace_one_that_its_dialog_has_not_shown(

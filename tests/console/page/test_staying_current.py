@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console.page.answers import GUEST, change, player, room, thing
+from tests.console.page.answers import GUEST, change, details, player, room, thing
 from tests.console.page.canned import CannedConsole, go
 from tests.console.page.tab import Tab
 from tests.support.browser import CHROMIUM
@@ -160,15 +160,17 @@ def test_back_closes_a_dialog_and_returns_to_the_same_page_of_a_list(tab: Tab) -
     tab.until(f"{NO_DIALOG} && t.find('player-77')")
 
 
-def test_a_double_press_does_not_confirm_a_dialog(tab: Tab) -> None:
+def test_a_double_press_does_not_confirm_a_dialog(tab: Tab, console: CannedConsole) -> None:
+    console.answers["user.show"] = lambda given: {**details(given), "player": player(7)}  # without an account
     go(tab, "#/players/ann")
-    tab.until("t.find('Reset password…')")
-    is_ready_at_once = """new Promise((resolve) => {
-        t.find("Reset password…").click();
-        setTimeout(() => resolve(Boolean(t.find("Create password"))), 150);
-    })"""
-    assert tab.run(is_ready_at_once) is False
-    tab.press("Cancel")
+    tab.press("Reset password…")
+    tab.until("t.find('Create password')")
+    tab.run(
+        "t.find('Create password').dispatchEvent(new MouseEvent('click', { detail: 2, cancelable: true }))"
+    )
+    tab.key("Enter", "\r")
+    tab.until(NO_DIALOG)
+    assert console.sent("user.reset-password") == []
 
 
 def test_a_display_name_follows_the_game(tab: Tab, console: CannedConsole) -> None:
@@ -203,6 +205,16 @@ def test_an_operator_is_not_linked_like_a_player(tab: Tab, console: CannedConsol
     tab.until("t.find('Sharky')")
     tab.sees("operator anna")
     assert tab.run("!t.find('operator anna')")
+
+
+def test_a_players_history_folds_away_the_bookkeeping(tab: Tab, console: CannedConsole) -> None:
+    changes = [change(1), {**change(2), "kind": "noon-clock"}]
+    console.answers["user.history"] = lambda _: {"changes": changes, "skipped_kinds": ["noon-clock"]}
+    go(tab, "#/players/ann")
+    tab.sees("Also show 1 change")
+    assert "noon-clock" not in tab.run("document.body.innerText")
+    tab.run("t.field('Also show').click()")
+    tab.sees("noon-clock")
 
 
 def test_the_list_of_players_can_be_limited_to_those_online(tab: Tab, console: CannedConsole) -> None:

@@ -212,16 +212,21 @@ def test_a_kick_and_a_ban_are_explained_and_keep_the_guest(home: Device, server:
     assert home.problems == []
 
 
-def test_a_sign_out_ends_the_game_in_a_second_tab(home: Device, phone: Device) -> None:
+@pytest.mark.parametrize("deletes", [False, True], ids=["sign-out", "deletion"])
+def test_leaving_ends_the_game_in_a_second_tab(home: Device, phone: Device, deletes: bool) -> None:
     phone.sign_in(home.register())
+    user = phone.user()
     phone.send("Runtime.evaluate", expression="void open(location.href, 'second')", userGesture=True)
     second = "open('', 'second').document"
     phone.send("Page.bringToFront")
     phone.until(f"{second}.getElementById('me').textContent")
-    phone.press("Sign out")
-    phone.until(f"{second}.body.textContent.includes('signed in or out in another tab')")
-    phone.reads("You have signed out")
-    assert phone.user() != home.user()
+    phone.press("Delete my account" if deletes else "Sign out")
+    if deletes:
+        phone.submit("Delete for good", password=PASSWORD)
+    phone.until(f"{second}.body.textContent.includes('continues in another tab')")
+    phone.reads("Your account has been deleted" if deletes else "You have signed out")
+    assert phone.user() != user
+    phone.check_playable()
     phone.run("open('', 'second').close()")
 
 
