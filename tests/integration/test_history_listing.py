@@ -82,13 +82,13 @@ def test_what_a_timer_has_changed_is_listed(world):
     assert [row.kind for row in user_history(Archived(world), "ann").changes] == ["player", "field"]
 
 
-def test_an_operators_edit_is_listed_at_once_and_differs_from_that_of_a_namesake(world):
-    namesake = world.login("operator")
-    namesake.call("game.earn")
+def test_an_operators_edit_is_listed_at_once_and_differs_from_a_player_named_operator(world):
+    player = world.login("operator")
+    player.call("game.earn")
     oid = format_oid(named_id("user", "operator"))
     before = object_history(Archived(world), oid).changes
     world.advance(1)
-    world.put(namesake, gold=50)
+    world.put(player, gold=50)
     for history in (object_history(Archived(world), oid), user_history(Archived(world), "operator")):
         assert history.changes[:-1] == before
         assert [(row.by, row.is_operator) for row in history.changes[-2:]] == [

@@ -1,4 +1,4 @@
-"""Who is online, what players are called, and where they are served."""
+"""Online counts, display names, and the group, node and gateways of a player."""
 
 from __future__ import annotations
 
