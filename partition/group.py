@@ -552,10 +552,7 @@ class Group:
             part.check_invariants()
 
     def check_objects(self, former: Mapping[int, Image | None]) -> None:
-        """Like `check_invariants`, but skip all other objects. For `former`, see `Store.check_objects`."""
+        """Like `check_invariants`, but only for these objects. For `former`, see `Store.check_objects`."""
         self.store.check_objects(former)
         self.worlds.check_objects(former)
         self.transients.check_objects(former)
-        for part in self._registries:
-            if part is not self.transients:
-                part.check_invariants()

@@ -28,8 +28,9 @@ from connserver.cluster.messages import Image, OutputBatch, RequestKind
 from connserver.errors import PluginLoadError
 from connserver.limits import Limits
 from connserver.protocol.hello import read_build
-from connserver.protocol.ids import Groups, even_groups, local_of, parse_oid
+from connserver.protocol.ids import Groups, even_groups, local_of, named_id, parse_oid
 from connserver.protocol.model import Message, Value
+from connserver.protocol.names import composed
 from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher, Observer
 from partition.features.ledger.merging import Merge
@@ -127,6 +128,8 @@ class Cluster:
         self.network = Network(seed, delay_s)
         self.overlap: Overlap | None = None
         self.seed = seed
+        self._rooms_with_inputs: dict[str, None] = {}
+        """The names of the rooms to which clients have sent inputs since the last call."""
         self._injected = InjectedIncidents()
         self._fixed: FixedOptions = {}
         self._declarations = b""
@@ -260,16 +263,15 @@ class Cluster:
         self.settle()
         if waits:
             self.wait(lambda: number in client.replies or not client.connected)
-        waiting = [
-            (group, room) for group in self.groups for room in group.rooms.with_objects() if room.inputs
-        ]
-        for group, room in waiting:
-            group.input_runs.run(room)  # a test sees the result of a fast call without advancing the clock
-        if waiting:
+        rooms, self._rooms_with_inputs = self._rooms_with_inputs, {}
+        for room in rooms:  # after a call, a test sees the results of inputs without advancing the clock
+            self.groups[self.group_of(named_id("room", room))].input_runs.flush(room)
+        if rooms:
             self.settle()
 
     def send_input(self, client: Client, frame: list[Value]) -> None:
         """Send a client's input to the group of its room."""
+        self._rooms_with_inputs[composed(str(frame[0]))] = None
         self.gateway.queue_input(client, frame)
         self.settle()
 

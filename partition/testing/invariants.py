@@ -2,7 +2,8 @@
 
 Only the objects that can have changed are checked: those that the store has handed out or written since the
 last check, and those to which a game or a test has kept a reference, through which it can bypass the store.
-Totals over all objects stay wrong once they are wrong, so an occasional full check is enough for them.
+Totals and registries, such as those of sessions and rooms, stay wrong once they are wrong, so an occasional
+full check is enough for them.
 """
 
 from __future__ import annotations
