@@ -7,8 +7,10 @@ sizes, and accepts no name outside the folder. Workers have a memory limit, so i
 
 from __future__ import annotations
 
+import re
 import stat
 import zlib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -29,6 +31,8 @@ DIGEST_BYTES = 16
 MAX_NAME_CHARS = 255
 MAX_INFLATED_BYTES = PLUGIN_BYTES + PLUGIN_FILES * MAX_NAME_CHARS * 4
 CHUNK_BYTES = 256 << 10
+_SURROGATE = re.compile("[\ud800-\udfff]")
+"""Stands for a byte of a file's name that is not UTF-8."""
 
 Files = Mapping[str, bytes]
 
@@ -56,6 +60,11 @@ def pack(folder: Path) -> Package:
             )
 
     def add_file(name: str) -> tuple[str, bytes]:
+        if not _is_safe_path(name) or _SURROGATE.search(name):
+            raise PluginLoadError(
+                f"{folder}: rename {name!r}; a path in a plugin has at most {MAX_NAME_CHARS} characters, "
+                "in UTF-8 and without backslashes"
+            )
         file = name, (folder / name).read_bytes()
         append(compressor.compress(msgpack.packb(file)))
         return file
@@ -111,14 +120,20 @@ def files_of(folder: Path) -> Iterator[Path]:
         elif stat.S_ISREG(mode):
             yield path
         else:
-            raise PluginLoadError(
-                f"{path}: only files and directories can be part of a plugin; replace it with a copy"
-            )
+            remedy = "replace it with a copy, or move it out of the plugin's directory"
+            if (folder.parent / "pyvenv.cfg").exists():
+                remedy = f"keep the virtual environment {folder.parent} outside the plugin's directory"
+            raise PluginLoadError(f"{path}: only files and directories can be part of a plugin; {remedy}")
 
 
 def _too_large(folder: Path, reason: str) -> PluginLoadError:
+    sizes = Counter[str]()
+    for path in islice(files_of(folder), PLUGIN_FILES + 1):
+        sizes[path.relative_to(folder).parts[0]] += max(path.stat().st_size, PLUGIN_BYTES // PLUGIN_FILES)
+    ((largest, _),) = sizes.most_common(1)
     return PluginLoadError(
-        f"{folder}: {reason}; keep only code and maps in this directory, and other assets outside it"
+        f"{folder}: {reason}, and {largest} is its largest part; keep only code and maps in this directory, "
+        "and other assets outside it"
     )
 
 

@@ -16,10 +16,10 @@ from connserver.plugin.imports.names import is_installed
 from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.package import files_of, is_packed
 from connserver.plugin.source_lines import SourceLine
+from partition.loading.file_paths import paths_from_file
 
 _PATH_ARGUMENT = re.compile(r"""(?:(\w*)\(|=)\s*[fr]?["'](?:\./)?([\w./-]{1,200})["'{]""")
 _DECLARATION = re.compile(r"^@(plugin|world)\.\w+", re.MULTILINE)
-_JOINED_PATH = re.compile(r"""(?:/ |with_name\(|joinpath\()["']([\w./-]{1,200})["']""")
 
 
 def imported_sources(package: PluginPackage) -> Iterator[tuple[ModuleType, str, str]]:
@@ -33,6 +33,9 @@ def imported_sources(package: PluginPackage) -> Iterator[tuple[ModuleType, str, 
 def report_undeployed_files(package: PluginPackage) -> None:
     """Check the modules that a plugin has imported."""
     for _, file, text in imported_sources(package):
+        inside = Path(file).resolve().relative_to(package.folder.resolve(), walk_up=True).as_posix()
+        for number, path in paths_from_file(text, inside).items():
+            _check_deployed(path, SourceLine(file=file, line=number), package)
         for number, line in enumerate(text.split("\n"), 1):
             _check_paths(line.partition("#")[0], SourceLine(file=file, line=number), package)
             if package.folder.name in line:
@@ -69,11 +72,15 @@ def _check_paths(line: str, source: SourceLine, package: PluginPackage) -> None:
                     f"{path!r} is relative to the working directory, so it is not the deployed file and can "
                     "differ between nodes; build the path from Path(__file__).parent"
                 )
-    for path in _JOINED_PATH.findall(line):
-        if not is_packed(PurePath(path)) and (package.folder / path).is_file():
-            source.warn(  # a node lacks the file, so reading it fails there
-                f"{path!r} is not deployed, because it is hidden or outside the plugin; move or rename it"
-            )
+
+
+def _check_deployed(path: str, source: SourceLine, package: PluginPackage) -> None:
+    if path.startswith("../"):
+        source.report(
+            f"{path} is outside the plugin's directory, which is all that a node gets; move or copy it there"
+        )
+    elif not is_packed(PurePath(path)) and (package.folder / path).is_file():
+        source.warn(f"{path} is not deployed, because it is hidden; rename it, or use a plugin secret")
 
 
 def _leads_into_plugin(path: str, function: str, package: PluginPackage) -> bool:

@@ -17,7 +17,8 @@ def test_command(arguments: tuple[str, ...]) -> None:
     """Run the tests of the game in this directory with pytest.
 
     It is `python -m pytest` in the environment that ConnServer is installed in, which pipx and `uv tool` do
-    not put on the PATH. Tests that use TestWorld need no running cluster.
+    not put on the PATH. Tests that use TestWorld need no running cluster. If they pass, the plugins of
+    cluster.toml are loaded as a cluster would load them.
 
     \b
     Examples:
@@ -27,5 +28,6 @@ def test_command(arguments: tuple[str, ...]) -> None:
     here = Path.cwd()
     if not arguments and here.name in ("plugin", "web") and (here.parent / "pytest.ini").exists():
         os.chdir(here.parent)  # the tests are beside these directories
-    # It resolves a plugin's absolute imports, even if a test imports nothing but the plugin.
-    system.continue_as([sys.executable, "-m", "pytest", "-p", "connserver.testing", *arguments])
+    # The first resolves a plugin's absolute imports, even if a test imports nothing but the plugin.
+    plugins = ["-p", "connserver.testing", "-p", "connserver.devtools.load_check"]
+    system.continue_as([sys.executable, "-m", "pytest", *plugins, *arguments])

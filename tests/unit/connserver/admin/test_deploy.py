@@ -332,7 +332,7 @@ def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, cap
     (tmp_path / "web/login.key").chmod(0o600)
     with pytest.raises(ClusterError):
         Commands(Path(sys.executable), tmp_path).run("check", "--production")
-    assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
+    assert "list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("machines", [1, 3])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tracemalloc
+import venv
 import zlib
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,21 @@ def test_links_and_pipes_are_refused(tmp_path: Path) -> None:
         pack(tmp_path / "nowhere")
 
 
+@pytest.mark.posix("Windows has no such names")
+@pytest.mark.parametrize("name", ["maps\\cave.tmx", "caf\udce9.txt"])
+def test_a_name_that_no_node_accepts_is_refused_with_its_folder(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).touch()
+    with pytest.raises(PluginLoadError, match=f"{tmp_path.name}: rename"):
+        pack(tmp_path)
+
+
+@pytest.mark.posix("it creates symbolic links")
+def test_a_virtual_environment_is_named_as_such(tmp_path: Path) -> None:
+    venv.create(tmp_path / "env", symlinks=True)
+    with pytest.raises(PluginLoadError, match=r"keep the virtual environment \S+env outside"):
+        pack(tmp_path)
+
+
 def test_too_many_or_too_large_files_are_refused(tmp_path: Path) -> None:
     for number in range(PLUGIN_FILES + 1):
         (tmp_path / f"f{number}").touch()
@@ -76,7 +92,7 @@ def test_too_many_or_too_large_files_are_refused(tmp_path: Path) -> None:
     big.mkdir()
     with (big / "data").open("wb") as file:
         file.truncate(PLUGIN_BYTES + 1)
-    with pytest.raises(PluginLoadError, match=f"more than {PLUGIN_BYTES} bytes"):
+    with pytest.raises(PluginLoadError, match=f"more than {PLUGIN_BYTES} bytes.*data is its largest part"):
         pack(big)
     (big / "data").write_bytes(os.urandom(PLUGIN_PACKED_BYTES + 1000))
     with pytest.raises(PluginLoadError, match="at most 3145728 are allowed"):

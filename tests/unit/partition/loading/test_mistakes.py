@@ -65,6 +65,16 @@ CASES = {
         "not the deployed file",
         ('"plugin/plugin.toml"', 'Path(__file__).parent / "plugin.toml"'),
     ),
+    "a search beside the plugin, which finds nothing on a node": (
+        'HERE = Path(__file__).resolve().parent\nLEVELS = [*(HERE.parent / "web").glob("*.json")]  # here',
+        "../web is outside the plugin's directory",
+        ("HERE.parent", "HERE"),
+    ),
+    "a handler that reads beside the plugin": (
+        "import os\n" + BUY.format('open(os.path.join(os.path.dirname(__file__), "..", "rules.json"))'),
+        "../rules.json is outside",
+        ('"..", ', ""),
+    ),
     "a base class that ends the chain": (
         """
         class Timed(RoomObject):
@@ -182,6 +192,8 @@ def test_a_mistake_is_refused_until_it_is_edited(tmp_path, case):
                 Timed.on_join(self, ctx, member)
                 Scored.on_join(self, ctx, member)
         """,
+        'if __name__ == "__main__":\n    (Path(__file__).parents[1] / "web" / "map.json").touch()',
+        "GAME = Path(__file__).parent.parent",
         CLUB + '@method("club.say")\n    def say(self, ctx, member, me: bool = False): ...',
         f"class Rules: ...\n{CLUB}rules: ClassVar[Rules] = Rules()",
         '@plugin.http("POST", "/buy", key=str)\ndef buy(ctx, me: Player, request): ...',
