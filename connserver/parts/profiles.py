@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import zip_longest
 from typing import Any, ClassVar, Final
 from unicodedata import normalize
 
@@ -18,12 +19,12 @@ from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
 from connserver.parts.profile_search import ProfileSearch
 from connserver.parts.unique_names import UniqueNames
-from connserver.parts.visible_text import visible_text
+from connserver.parts.visible_text import is_invisible, visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.plugin.verdicts import approved_text
-from connserver.protocol.names import default_display_name, invisible_in, is_displayable
+from connserver.protocol.names import default_display_name, describe_character, is_displayable
 
-NAME_LENGTHS: Final = range(2, 25)
+NAME_LENGTHS: Final = range(1, 25)
 MAX_INPUT_CHARS: Final = 256
 """Longer names are not even examined."""
 
@@ -53,8 +54,8 @@ class Profiles(Part):
     Players can only choose an avatar from `pictures`, because an arbitrary URL would let another site track
     who views it.
 
-    Names that contain one of the `blocked_words` (see `WordFilter`) are refused, or masked if they come from
-    a token. Override `check` to add rules of your own.
+    Names that contain one of the `blocked_words`, outside of the `allowed_words` (see `WordFilter`), are
+    refused, or masked if they come from a token. Override `check` to add rules of your own.
 
     With `searchable=True`, clients call `profile.search` with a `prefix` of a display name and optionally
     `after`. It returns a `Page` whose items have `user` (the login name), `name` and `picture`.
@@ -73,10 +74,11 @@ class Profiles(Part):
         *,
         pictures: Iterable[str] = (),
         blocked_words: Iterable[str] = (),
+        allowed_words: Iterable[str] = (),
         searchable: bool = False,
         unique: bool = False,
     ) -> None:
-        self._blocked_words = WordFilter(blocked_words)
+        self._blocked_words = WordFilter(blocked_words, allowed_words=allowed_words)
         self._pictures = frozenset(pictures)
         self._is_searchable = searchable
         super().__init__(plugin, name)
@@ -216,12 +218,14 @@ class Profiles(Part):
 
         Override this method to add rules of your own, and call the base implementation too.
         """
-        if len(name) not in NAME_LENGTHS or not is_displayable(name) or invisible_in(name):
+        if len(name) not in NAME_LENGTHS:
             raise _bad_name()
-        if visible_text(name) != normalize("NFC", name):
-            raise _bad_name()
+        for character, kept in zip_longest(normalize("NFC", name), visible_text(name)):
+            # The invisible characters that `visible_text` keeps are those which a script or emoji needs.
+            if character != kept or not (is_displayable(character) or is_invisible(character)):
+                raise Refused("bad_name", f"a name cannot have {describe_character(character)}; remove it")
         return name
 
 
 def _bad_name() -> Refused:
-    return Refused("bad_name", f"a name must have {NAME_LENGTHS[0]} to {NAME_LENGTHS[-1]} visible characters")
+    return Refused("bad_name", f"a name must have {NAME_LENGTHS[0]} to {NAME_LENGTHS[-1]} characters")

@@ -8,17 +8,18 @@ the text, and it ends at the depth of the trie, so the cost is proportional to t
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final
 from unicodedata import category, normalize
 
 from connserver.parts.visible_text import is_invisible
 
 MASK: Final = "****"
-MAX_WORD_CHARS: Final = 64
+MAX_WORD_CHARS: Final = 256
 
 _LOOKALIKES: Final = {
     "a": "4@аαɑᴀ", "b": "8вьβʙ", "c": "¢сϲᴄ", "d": "ԁđᴅ", "e": "3€еεᴇ", "f": "ƒꜰ", "g": "69ɡɢ", "h": "нһηʜ",
@@ -33,16 +34,23 @@ _SUBSTITUTES: Final = {
     char: tuple(letter for letter, others in _LOOKALIKES.items() if char in others)
     for char in "".join(_LOOKALIKES.values())
 }
+_OWN_LETTERS: Final = frozenset("ñåäöçğşčšžй")
+"""Letters of their own in their alphabets, which do not stand for the plain letter: "año" is not "ano"."""
 _APOSTROPHES: Final = "'’ʼ"
 _is_accent: Final = re.compile(
     r"[\u0300-\u036f\u0483-\u0489\u1ab0-\u1aff\u1dc0-\u1dff\u20d0-\u20ff\ufe20-\ufe2f"
-    r"\u0591-\u05bd\u05bf\u05c1\u05c2\u0610-\u061a\u064b-\u065f\u0670]"
+    r"\u0591-\u05bd\u05bf\u05c1\u05c2\u0610-\u061a\u064b-\u065f\u0670\U0001f3fb-\U0001f3ff]"
 ).match
-"""Marks that decorate a letter, and the optional vowels of Hebrew and Arabic. Other marks are letters."""
+"""Decorative marks, the optional vowels of Hebrew and Arabic, and skin tones. Other marks are letters."""
 _is_unspaced: Final = re.compile(
     r"[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\u3400-\u9fff\U00020000-\U0003ffff]"
 ).match
 """Thai, Lao, Burmese, Khmer, Japanese and Chinese, which have no spaces between words."""
+_is_han: Final = re.compile(r"[\u3400-\u9fff\U00020000-\U0003ffff]").match
+_is_one_run: Final = re.compile(r"[\u30a1-\u30fa\u30fc]{2}|\d{2}").match
+"""Two katakana or two digits, which belong to one word or number."""
+_parse_entry: Final = re.compile(r"(\*(?=[^*]))?(.*?)(?:((?<=[^*])\*)|(?<=\w)[,;])?", re.DOTALL).fullmatch
+"""Separates the wildcards and a leftover comma or semicolon. The stars of "f***" are no wildcards."""
 _BOXED_ALPHABETS: Final = (0x1F150, 0x1F170)
 """Where A is among the letters on black circles and squares, which Unicode does not decompose."""
 _TATWEEL: Final = "\u0640"
@@ -75,11 +83,15 @@ class _Letter:
 
 @dataclass(frozen=True, slots=True)
 class _Ending:
-    """An entry: the number of its `spaces`, of its `gaps` of any sort, and whether it ends with `*`."""
+    """An entry: the number of its `spaces`, of its `gaps` of any sort, and whether it ends with `*`.
+
+    `stands_alone`: it is one Chinese character, which is also a part of many harmless words.
+    """
 
     spaces: int
     gaps: int
     is_open: bool
+    stands_alone: bool
 
 
 @dataclass(slots=True)
@@ -93,69 +105,98 @@ class _Node:
 class WordFilter:
     """Finds blocked words in text, in time proportional to the length of the text.
 
-    `Chat` and `Profiles` create one from their `blocked_words`. Use this class for other text that players
-    write, such as guild names.
+    `Chat` and `Profiles` create one from their `blocked_words` and `allowed_words`. Use this class for other
+    text that players write, such as guild names.
 
     Example:
 
-        words = WordFilter(["blockhead", "bilge rat", "drat*"])
+        words = WordFilter(["blockhead", "bilge rat", "drat*"], allowed_words=["dratchell"])
         assert words.mask("You BL0CK.HEAD!") == "You ****!"
-        assert words.matches("dratted") and not words.matches("quadratic")
+        assert words.matches("dratted") and not words.matches("quadratic dratchell")
 
     An entry matches whole words only, so blocking "ass" leaves "class" alone. A `*` at its start or end lets
-    the word continue there. In scripts without spaces, such as Chinese and Thai, entries match anywhere.
+    the word continue there. Accents, symbols and emoji in an entry are required, and empty entries are
+    skipped. Nothing is blocked within one of the `allowed_words`, unless that is disguised.
 
     The filter ignores case, accents, invisible characters, styled and full-width letters, punctuation inside
     a word, s p a c e d letters, and letters repeated three or more times. It also reads common lookalikes,
-    such as `4` for `a` or a Cyrillic `о`. Accents that the entry itself has are required.
+    such as `4` for `a` or a Cyrillic `о`. [Word filter](chat.md#word-filter) has the details.
     """
 
-    def __init__(self, words: Iterable[str]) -> None:
-        if isinstance(words, str):
-            raise ValueError(f"blocked words must be a list of strings, such as [{words!r}]")
-        self._at_word_start = _Node()
-        self._anywhere = _Node()
-        for word in words:
-            self._add(word.strip())
-
-    def _add(self, word: str) -> None:
-        letters = _split(word, symbols_are_letters=False) if len(word) <= MAX_WORD_CHARS else []
-        if not any(letter.base.isalnum() for letter in letters):
-            raise ValueError(
-                f"the blocked word {word[:MAX_WORD_CHARS]!r} must have a letter or a digit, and at most "
-                f"{MAX_WORD_CHARS} characters"
-            )
-        node = self._anywhere if word.startswith("*") else self._at_word_start
-        for letter in letters:
-            for _ in range(letter.repeats):
-                node = node.children.setdefault(letter.spelling, _Node())
-        gaps = [letter.gap for letter in letters[1:] if letter.gap]
-        node.endings.append(_Ending(gaps.count(" "), len(gaps), word.endswith("*")))
+    def __init__(self, words: Iterable[str], *, allowed_words: Iterable[str] = ()) -> None:
+        self._blocked = _WordList(words, "blocked", reads_disguises=True)
+        self._allowed = _WordList(allowed_words, "allowed", reads_disguises=False)
 
     def matches(self, text: str) -> bool:
         """Return whether the text contains a blocked word."""
-        return next(self._find(text), None) is not None
+        return bool(self._find(text))
 
     def mask(self, text: str) -> str:
         """Return the text with each blocked word replaced by `****`."""
         chunks = []
         position = 0
-        for start, end in sorted(self._find(text)):
+        for start, end in self._find(text):
             if start >= position:
                 chunks += [text[position:start], MASK]
             position = max(position, end)
         return "".join([*chunks, text[position:]])
 
-    def _find(self, text: str) -> Iterator[tuple[int, int]]:
-        """Yield the spans of blocked words, which can overlap."""
+    def _find(self, text: str) -> list[tuple[int, int]]:
+        """Return the sorted spans to mask, which can overlap."""
+        blocked = sorted(set(self._blocked.find(text)))
+        allowed_until: dict[int, int] = {}
+        if blocked:
+            for start, end in sorted(set(self._allowed.find(text)), key=itemgetter(1)):
+                allowed_until |= dict.fromkeys(range(start, end), end)
+        return [(start, end) for start, end in blocked if end > allowed_until.get(start, 0)]
+
+
+class _WordList:
+    """The tries of the blocked or the allowed words."""
+
+    def __init__(self, words: Iterable[str], role: str, *, reads_disguises: bool) -> None:
+        if isinstance(words, str):
+            raise ValueError(f"{role} words must be a list of strings; for a file's text, use .splitlines()")
+        self._reads_disguises = reads_disguises
+        self._at_word_start = _Node()
+        self._anywhere = _Node()
+        self._symbols: set[str] = set()
+        for word in words:
+            if not isinstance(word, str) or len(word) > MAX_WORD_CHARS:
+                raise ValueError(
+                    f"the {role} word {word!r:.64} must be a string of at most {MAX_WORD_CHARS} characters"
+                )
+            if word.strip().endswith('",'):
+                raise ValueError(f"the {role} word {word!r} is a line of JSON; read its file with json.loads")
+            self._add(word.removeprefix("\ufeff").strip())
+
+    def _add(self, entry: str) -> None:
+        match = _parse_entry(entry)
+        assert match is not None
+        opening, word, closing = match.groups()
+        symbols = _symbols_in(re.sub(r"\b-\b", " ", word))  # a hyphen between words counts as a space
+        letters = _split(word, symbols, reads_disguises=self._reads_disguises)
+        if not letters:
+            return
+        self._symbols |= symbols
+        node = self._anywhere if opening else self._at_word_start
+        for letter in letters:
+            for _ in range(letter.repeats):
+                node = node.children.setdefault(letter.spelling, _Node())
+        gaps = [letter.gap for letter in letters[1:] if letter.gap]
+        if len(gaps) == len(letters) - 1:  # "h e l l" spells one word, and so must not match "he'll"
+            gaps = []
+        stands_alone = len(entry) == 1 and bool(_is_han(entry))
+        node.endings.append(_Ending(gaps.count(" "), len(gaps), bool(closing), stands_alone))
+
+    def find(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield the spans of the listed words, which can overlap and repeat."""
         if not (self._at_word_start.children or self._anywhere.children):
             return
         # "!" is a letter in "sh!t" and a separator in "s!h!i!t". Deciding that for each symbol would branch.
-        has_symbols = any(char in _SUBSTITUTES and not char.isalnum() for char in text)
-        for symbols_are_letters in (False, True):
-            if symbols_are_letters and not has_symbols:
-                break
-            letters = _split(text, symbols_are_letters=symbols_are_letters)
+        present = _symbols_in(text)
+        for symbols in {frozenset[str](), present.intersection(_SUBSTITUTES), present & self._symbols}:
+            letters = _split(text, symbols, reads_disguises=self._reads_disguises)
             word_starts, word_ends = _word_edges(letters)
             for first, letter in enumerate(letters):
                 roots = (self._at_word_start, self._anywhere) if letter.begins_word else (self._anywhere,)
@@ -191,8 +232,16 @@ def _follow(root: _Node, letters: list[_Letter], first: int) -> Iterator[int]:
         ]
         if not ends_word:
             endings = [ending for ending in endings if ending.is_open]
+        if any(ending.stands_alone for ending in endings) and _is_in_compound(letters, index):
+            endings = [ending for ending in endings if not ending.stands_alone]
         if any(_is_one_word(letters[first : index + 1], ending, ends_word) for ending in endings):
             yield index
+
+
+def _is_in_compound(letters: list[_Letter], index: int) -> bool:
+    """Whether the Chinese character at `index` touches another one."""
+    pairs = pairwise(letters[max(index - 1, 0) : index + 2])
+    return any(_is_han(left.base) and _is_han(right.base) and not right.gap for left, right in pairs)
 
 
 def _is_one_word(letters: list[_Letter], entry: _Ending, ends_word: bool) -> bool:
@@ -229,7 +278,14 @@ def _word_edges(letters: list[_Letter]) -> tuple[list[int], list[int]]:
     return starts, ends
 
 
-def _split(text: str, *, symbols_are_letters: bool) -> list[_Letter]:
+def _symbols_in(text: str) -> frozenset[str]:
+    """The punctuation, symbols and emoji of a text, as `_split` sees them."""
+    pieces = "".join(map(_fold, set(text)))
+    return frozenset(piece for piece in pieces if category(piece)[0] not in "LNMZ").difference(_APOSTROPHES)
+
+
+def _split(text: str, symbols: Container[str], *, reads_disguises: bool) -> list[_Letter]:
+    """Return the letters of a text. The `symbols` count as letters, and other ones as gaps."""
     letters: list[_Letter] = []
     gap = ""
     for index, char in enumerate(text):
@@ -242,17 +298,21 @@ def _split(text: str, *, symbols_are_letters: bool) -> list[_Letter]:
                 gap = " "
             elif category(piece)[0] == "M" and (gap or not letters or letters[-1].base.isascii()):
                 continue  # a vowel sign of another script, used as decoration
-            elif category(piece)[0] in "LNM" or (symbols_are_letters and piece in _SUBSTITUTES):
+            elif category(piece)[0] in "LNM" or piece in symbols:
                 letters.append(_Letter(piece, index, index + 1, gap))
                 gap = ""
             else:
                 gap = gap or "."
     for before, letter in pairwise(letters):
         letter.begins_word = _begins_word(text, before, letter)
-    letters = list(_merge_repeats(letters))
+    if reads_disguises:
+        letters = list(_merge_repeats(letters))
     for letter in letters:
-        letter.readings = dict.fromkeys(_SUBSTITUTES.get(letter.base, ()), False)
-        letter.readings |= dict.fromkeys((letter.base, letter.spelling), letter.base.isalnum())
+        spelling = letter.spelling
+        if reads_disguises and spelling not in _OWN_LETTERS:
+            letter.readings = dict.fromkeys(_SUBSTITUTES.get(letter.base, ()), False)
+            letter.readings[letter.base] = True
+        letter.readings[spelling] = True
     return letters
 
 
@@ -261,6 +321,8 @@ def _begins_word(text: str, before: _Letter, letter: _Letter) -> bool:
         is_contraction = letter.start == before.end + 1 and text[before.end] in _APOSTROPHES
         # After an apostrophe, a word begins in "l'eau" but not in "he's".
         return not is_contraction or text[before.start - 1 : before.start].strip() == ""
+    if _is_one_run(before.base + letter.base):
+        return False
     if _is_unspaced(before.base) or _is_unspaced(letter.base):
         return True
     if any(category(side.base)[0] not in "LM" for side in (before, letter)):

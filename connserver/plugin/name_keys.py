@@ -6,7 +6,7 @@ import unicodedata
 from typing import Final
 
 from connserver.errors import Refused
-from connserver.protocol.names import MAX_NORMALIZED_CHARS
+from connserver.protocol.names import MAX_NORMALIZED_CHARS, describe_character, is_displayable
 from connserver.protocol.titles import normalized_title, words_of
 
 _CONFUSABLE_SCRIPTS: Final = frozenset({"LATIN", "CYRILLIC", "GREEK"})
@@ -17,9 +17,9 @@ def name_key(title: str) -> str:
     """Return the name under which to store an object whose title a player has chosen, such as a guild.
 
     Titles get the same name if they differ only in case, spacing, invisible characters or Unicode form.
-    Accents count. Raises `Refused` with the code `bad_name` if nothing visible remains, if a character is
-    newer than the server's Python, such as a recent emoji, or if one word mixes Latin, Cyrillic or Greek
-    letters. Other lookalikes, such as `0` and `O`, stay distinct.
+    Accents count. Raises `Refused` with the code `bad_name` if nothing visible remains, if a character other
+    than an emoji is newer than the server's Python, or if one word mixes Latin, Cyrillic or Greek letters.
+    Other lookalikes, such as `0` and `O`, stay distinct.
 
     If a live game has stored names in another form, such as `title.lower()`, keep that form for the kind.
 
@@ -31,18 +31,20 @@ def name_key(title: str) -> str:
         raise Refused("bad_name", "this name is too long: choose a shorter one")
     for character in title:
         # Dropping it would change the name, and so lose its object, once a later Python knows the character.
-        if unicodedata.category(character) == _UNASSIGNED:
+        if unicodedata.category(character) == _UNASSIGNED and not is_displayable(character):
             raise Refused("bad_name", f"the character U+{ord(character):04X} is not supported: remove it")
     key = normalized_title(title)
     if not key:
         raise Refused("bad_name", "a name must have a visible character")
-    if not key.isascii() and any(map(_mixes_scripts, words_of(key))):
-        raise Refused(
-            "bad_name", "this name mixes Latin, Cyrillic or Greek letters: use one alphabet per word"
-        )
+    if not key.isascii():
+        for word in words_of(key):
+            _refuse_mixed_scripts(word)
     return key
 
 
-def _mixes_scripts(word: str) -> bool:
-    scripts = {unicodedata.name(letter, "").partition(" ")[0] for letter in word}
-    return len(scripts & _CONFUSABLE_SCRIPTS) > 1
+def _refuse_mixed_scripts(word: str) -> None:
+    by_script = {unicodedata.name(letter, "").partition(" ")[0]: letter for letter in word}
+    letters = [letter for script, letter in by_script.items() if script in _CONFUSABLE_SCRIPTS]
+    if len(letters) > 1:
+        mixed = " and ".join(map(describe_character, letters))
+        raise Refused("bad_name", f"this name mixes {mixed}: use one alphabet per word")

@@ -49,6 +49,8 @@ ACCOUNT_NAME_KIND: Final = "name"
 GUEST_PREFIX: Final = "player-"
 """The start of login names that are derived from a device key."""
 
+_EMOJI_BLOCKS: Final = re.compile("[\U0001f600-\U0001faff]")
+"""Where Unicode adds emoji. Phones have them before Python does, which takes them for unprintable."""
 _JOINERS: Final = re.compile("[\u200c\u200d]")
 _NON_JOINER: Final = "\u200c"
 _VIRAMA: Final = 9
@@ -135,12 +137,21 @@ def new_user_problem(name: str) -> str:
 
 def is_displayable(name: str) -> bool:
     """Whether all characters are printable, or joiners, which some scripts and emoji need."""
-    return name.isprintable() or _JOINERS.sub("", name).isprintable()
+    return name.isprintable() or all(_is_printable(char) or _JOINERS.match(char) for char in name)
+
+
+def _is_printable(character: str) -> bool:
+    return character.isprintable() or _EMOJI_BLOCKS.match(character) is not None
+
+
+def describe_character(character: str) -> str:
+    """Name a character in a refusal, as in "U+200B ZERO WIDTH SPACE"."""
+    return f"U+{ord(character):04X} {unicode_name(character, '')}".rstrip()
 
 
 def without_invisible(word: str) -> str:
     """Remove the characters that are not printable or have no shape of their own."""
-    printable = "".join(filter(str.isprintable, word))
+    printable = "".join(filter(_is_printable, word))
     return _INVISIBLE.sub("", printable.replace("\ufe0f", ""))
 
 
@@ -152,7 +163,7 @@ def invisible_in(name: str) -> str:
     """
     for match in () if name.isascii() and "  " not in name else _INVISIBLE.finditer(name):
         if not (_JOINERS.match(match[0]) and _affects_neighbours(match)):
-            return f"U+{ord(match[0]):04X} {unicode_name(match[0], '')}".rstrip()
+            return describe_character(match[0])
     return ""
 
 
@@ -165,5 +176,5 @@ def _affects_neighbours(match: re.Match[str]) -> bool:
         return True
     if match[0] == _NON_JOINER:
         return bidirectional(before) in ("AL", "NSM") and bidirectional(after) == "AL"
-    is_emoji = category(before) in ("So", "Sk") or before == "\ufe0f"
-    return is_emoji and after != "" and category(after) in ("So", "Sm")
+    is_emoji = category(before) in ("So", "Sk", "Cn") or before == "\ufe0f"
+    return is_emoji and after != "" and category(after) in ("So", "Sm", "Cn")

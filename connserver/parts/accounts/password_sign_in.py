@@ -74,7 +74,7 @@ class PasswordSignIn(Part):
         """Add an account name and a password, with which the player can sign in on other devices."""
         calling_device(ctx)
         self._require_unregistered(ctx, me)
-        name = checked_name(name)
+        name = checked_name(name, ctx.level)
         check_password(password, name)
         schemes = [new_scheme()]
         return ctx.background(
@@ -95,7 +95,8 @@ class PasswordSignIn(Part):
     @part.internal(ASSIGN_ACCOUNT_NAME)
     def _assign_name(self, ctx: Context, me: Object, name: str) -> Reply:
         """Register a name for an operator. No password matches it until the operator resets that."""
-        return self._request_name(ctx, me, checked_name(name), proof=b"", scheme="", device="")
+        name = checked_name(name, ctx.level)
+        return self._request_name(ctx, me, name, proof=b"", scheme="", device="")
 
     def _request_name(
         self, ctx: Context, me: Object, name: str, *, proof: bytes, scheme: str, device: str

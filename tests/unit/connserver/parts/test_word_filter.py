@@ -9,8 +9,10 @@ from unicodedata import normalize
 
 import pytest
 
-from connserver.parts import WordFilter
+from connserver import Plugin
+from connserver.parts import Chat, Profiles, WordFilter
 from connserver.parts.visible_text import visible_text
+from connserver.testing import TestWorld
 from tests.support.docs import DOCS
 from tests.support.tracing import count_lines
 
@@ -105,10 +107,75 @@ def test_only_the_blocked_word_is_masked(text: str, masked: str) -> None:
     assert WORDS.mask(text) == masked
 
 
-@pytest.mark.parametrize("words", ["drat", [""], ["*"], ["x" * 65]])
+@pytest.mark.parametrize("words", ["drat", [7], [b"drat"], ["x" * 257], ['  "drat",\n']])
 def test_an_unusable_list_is_rejected(words: Any) -> None:
     with pytest.raises(ValueError, match="blocked word"):
         WordFilter(words)
+
+
+def test_the_lines_of_a_file_load_as_they_are() -> None:
+    words = WordFilter(["\ufeff*dolt*\r\n", "\r\n", "", " drat;\r\n", "\u200b", "sot"])
+    assert words.mask("megadolts, drat, sot and others") == "****, ****, **** and others"
+
+
+@pytest.mark.parametrize(
+    ("entry", "listed", "ordinary"),
+    [
+        ("a$$", "A$$", "a sword for $5"),
+        ("$ot", "$0t", "the ot tower"),
+        ("du(*", "du(", "a duel in the dungeon"),
+        ("@$$", "@$$", "@ann has $$"),
+        ("18+", "18+", "18 gold, 118+ gems, 18 + 3"),
+        ("69", "69", "1690 gold"),
+        ("s.o.b.", "S.O.B.", "a sob."),
+        ("d*lt", "d*lt", "dlt"),
+        ("d***", "d***", "dance"),
+        ("*", "*", "anything"),
+        ("h e l l", "h e l l", "he'll"),
+        ("💩", "💩💩💩", "🍦"),
+        ("🖕", "🖕🏽", "👍🏽"),
+        ("\U0001faff", "\U0001faff", "\U0001fafe"),
+        ("ano", "ÁNO", "año, an\u0303o"),
+        ("sike", "s1ke", "şike"),
+        ("奶", "奶", "牛奶 奶粉"),
+        ("グロ", "グロ", "グローブ マグロ"),
+    ],
+)
+def test_an_entry_masks_what_it_lists_and_no_ordinary_text(entry: str, listed: str, ordinary: str) -> None:
+    words = WordFilter([entry])
+    assert words.mask(f"so, {listed}! {ordinary}") == f"so, ****! {ordinary}"
+
+
+def test_a_wildcard_lets_one_chinese_character_match_in_compounds() -> None:
+    assert WordFilter(["*猪*"]).mask("你是猪吗") == "你是****吗"
+
+
+@pytest.mark.parametrize(
+    ("text", "masked"),
+    [
+        ("Dratchell, drat", "Dratchell, ****"),
+        ("dr4tchell dratchellll dratchells", "**** **** ****"),
+        ("Old Sot, you sot", "Old Sot, you ****"),
+        ("as asss", "as ****"),
+        ("pate pâté", "pate ****"),
+        ("野猪人 猪人", "野猪人 ****"),
+    ],
+)
+def test_allowed_words_protect_only_themselves(text: str, masked: str) -> None:
+    allowed = ["dratchell", "old sot", "as", "pate", "野猪人"]
+    words = WordFilter(["drat*", "sot", "ass", "pâté", "猪人"], allowed_words=allowed)
+    assert words.mask(text) == masked
+
+
+def test_the_parts_take_allowed_words() -> None:
+    plugin = Plugin("game", "1")
+    Chat(plugin, "chat", blocked_words=["drat*"], allowed_words=["dratchell"])
+    Profiles(plugin, "profile", blocked_words=["drat*"], allowed_words=["dratchell"])
+    ann = TestWorld([plugin]).login("ann")
+    assert ann.call("profile.set", name="Dratchell")["name"] == "Dratchell"
+    ann.join("chat")
+    line = ann.call("chat.say", room="chat", text="dratchell, drat")["line"]
+    assert ann.shared("chat")["lines"][line]["text"] == "dratchell, ****"
 
 
 def executed_lines(text: str) -> int:
@@ -131,8 +198,10 @@ def test_random_text_is_cleaned_and_masked_consistently() -> None:
 
 def test_the_table_in_the_documentation_is_true() -> None:
     page = (DOCS / "reference/chat.md").read_text(encoding="utf-8")
-    rows = re.findall(r"^\| `(\*?dolt\*?|bilge rat)` \|(.*)\|(.*)\|$", page, flags=re.MULTILINE)
-    assert len(rows) == 4
+    rows = re.findall(
+        r"^\| `(\*?dolt\*?|bilge rat|a\$\$|ano|奶|グロ)` \|(.*)\|(.*)\|$", page, flags=re.MULTILINE
+    )
+    assert len(rows) == 8
     for entry, matching, others in rows:
         words = WordFilter([entry])
         assert all(map(words.matches, re.findall("`(.*?)`", matching))), entry
