@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, unquote
 
 from connserver.errors import ClientError, Refused
 from connserver.plugin.declarations import checked_callback
+from connserver.plugin.http_paths import is_exact_path, is_route_path, parameters_in
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.values import outgoing
 from connserver.protocol.model import Message, Value
@@ -30,7 +31,6 @@ TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"
 
 METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE")
-_is_path: Final = re.compile(r"/[!$&'()*+,\-./0-9:;=@A-Z_a-z~]*\Z").match
 _is_header: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+\Z").match
 _split_signatures: Final = re.compile(r"[,; \t]+").split
 _RESERVED_PATHS: Final = ("/healthz", "/.connserver")
@@ -48,6 +48,7 @@ class HttpRequest:
     * `headers`: the request headers, with lowercase names.
     * `body`: the raw body, for example for verifying a signature.
     * `is_replay`: the [ledger](ledger.md#webhooks) repeats this request. It skips `verify` for that.
+    * `path_params`: the route's [parameters](http.md#path-parameters) as strings, for `verify` and `on`.
 
     Example:
 
@@ -64,6 +65,7 @@ class HttpRequest:
     headers: Mapping[str, str] = field(default_factory=dict, hash=False)
     body: bytes = b""
     is_replay: bool = False
+    path_params: Mapping[str, str] = field(default_factory=dict, hash=False, kw_only=True)
 
     @property
     def path(self) -> str:
@@ -235,8 +237,14 @@ def declare_http(
     name = f"{plugin}.{function.__name__}"
     if method not in METHODS:
         source.refuse(f"{name}: {method!r} is not supported; use one of {', '.join(METHODS)}")
-    if not _is_path(path):
-        source.refuse(f"{name}: {path!r} is not a valid request path; use an ASCII path such as '/pay'")
+    if not isinstance(path, str) or not is_route_path(path):
+        source.refuse(
+            f"{name}: {path!r} is not a valid request path; use an ASCII path such as '/pay', or "
+            "'/players/{name}' with the handler (ctx, request, name: str). A parameter is one whole segment "
+            "after the first; there are no wildcards, converters or regular expressions"
+        )
+    if key is not None and parameters_in(path):
+        source.refuse(f"{name}: a route with a `key` cannot have parameters; use the body or the query")
     if path.startswith((*_RESERVED_PATHS, CALLS)) or path.endswith("/refusal"):
         source.refuse(f"{name}: {path} is reserved by the gateway; choose another path")
     if verify is not None and not callable(verify):
@@ -246,7 +254,7 @@ def declare_http(
     if key_scope:
         key_scope = f"{method} {key_scope}" if str(key_scope).startswith("/") else str(key_scope)
         scope_method, _, scope_path = key_scope.partition(" ")
-        if scope_method not in METHODS or not _is_path(scope_path):
+        if scope_method not in METHODS or not is_exact_path(scope_path):
             source.refuse(f"{name}: `key_scope` must name a route; write it like '/pay' or 'POST /pay'")
     return HttpDeclaration(
         method=method,

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from connserver.errors import ClientError
 from connserver.plugin.context import Context
 from connserver.plugin.http import KEY_HEADER, HttpDeclaration, HttpRequest, HttpResponse, Verifier
+from connserver.plugin.http_paths import are_ambiguous, parameters_in
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.verdicts import raise_evident_refusal, require_authentic
@@ -36,17 +37,18 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
     """Add a callback for HTTP requests; PluginLoadError if it does not fit."""
     name = declared.name
     source = declared.source
-    other = table.http_routes.get((declared.method, declared.path))
-    if other is not None:
-        source.refuse(
-            f"{name}: {declared.method} {declared.path} is already handled by {other.run.name} of plugin "
-            f"{other.run.plugin}; choose another path"
-        )
-    signature = read_http_signature(declared.function, name, source)
+    for (http_method, path), other in table.http_routes.items():
+        if http_method == declared.method and are_ambiguous(path, declared.path):
+            source.refuse(
+                f"{name}: {declared.method} {declared.path} is already handled by {other.run.name} of plugin "
+                f"{other.run.plugin}, at {path}; choose another path"
+            )
+    signature = read_http_signature(declared.function, name, source, parameters_in(declared.path))
     _check_target(declared, signature.me, table)
     method = partial(Method, name=name, plugin=plugin.name, version=plugin.version, source=source)
     no_arguments = Signature(name, None, (), False, False, frozenset())
     table.http_routes[declared.method, declared.path] = HttpRoute(
+        path=declared.path,
         run=method(
             function=declared.function,
             signature=signature,

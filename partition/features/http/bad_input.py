@@ -81,7 +81,8 @@ class WatchedRequest(TrackedRequest):
         """A copy of a request, from which nothing has been read."""
         reads: list[tuple[Any, bool]] = []
         headers = _Fields(request.headers, reads, is_json=False)
-        watched = cls(request.method, request.target, headers, request.body, request.is_replay, reads)
+        fields = (request.method, request.target, headers, request.body, request.is_replay)
+        watched = cls(*fields, reads, path_params=_Fields(request.path_params, reads, is_json=False))
         watched.__dict__["verified"] = request.verified  # a signature counts even if the function then fails
         return watched
 

@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import json
 from hashlib import blake2b
-from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
-from connserver.plugin.http import KEY_HEADER, HttpResponse, path_of
+from connserver.plugin.http import KEY_HEADER, HttpResponse
 from connserver.protocol.hello import read_build
 from connserver.protocol.ids import named_id, object_id, partition_of
 from connserver.protocol.model import Message, pack
@@ -28,7 +27,14 @@ from partition.features.dispatcher import missing_role
 from partition.features.http.answers import HttpAnswers
 from partition.features.http.bad_input import TrackedRequest
 from partition.features.http.budgets import HttpBudgets
-from partition.features.http.routes import handler_run, select, target_of
+from partition.features.http.routes import (
+    find_route,
+    handler_run,
+    path_arguments,
+    select,
+    target_of,
+    with_path_params,
+)
 from partition.features.http.steps import HttpSteps
 from partition.features.http.users import HttpUsers
 from partition.features.http.webhook_replays import WebhookReplays
@@ -123,7 +129,10 @@ class HttpRequests:
         try:
             if self._core.ledger.is_replaying:
                 raise restoring()
-            route = self._route(http_call)
+            if not http_call.call:
+                route = find_route(self._core.plugins, sent.method, sent.target)
+            if isinstance(route, HttpRoute):
+                sent = with_path_params(route, sent)
             selection = route if isinstance(route, HttpResponse) else self._select(http_call, sent, route)
             if isinstance(selection, HttpResponse):
                 send(source, pack({"msg": HTTP, "status": 0, **selection.to_message()}))
@@ -212,21 +221,6 @@ class HttpRequests:
         return self._answers.join_pending(slot, source)
 
     # --- routing ---
-
-    def _route(self, http_call: HttpCall) -> HttpRoute | HttpResponse | None:
-        """Return the route, None for a method call, or a response. Raises ClientError for an unknown path."""
-        if http_call.call:
-            return None
-        routes = self._core.plugins.http_routes
-        path = path_of(http_call.target)
-        route = routes.get((http_call.method, path))
-        if route is None:
-            others = ", ".join(sorted(method for method, other in routes if other == path))
-            if not others:
-                raise ClientError("unknown_method", f"no plugin handles {path}")
-            reason = f"{path} accepts only {others}\n"
-            return HttpResponse(reason, HTTPStatus.METHOD_NOT_ALLOWED, {"Allow": others})
-        return route
 
     def _select(
         self, http_call: HttpCall, sent: TrackedRequest, route: HttpRoute | None
@@ -325,6 +319,7 @@ class HttpRequests:
             )
         invocation = handler_run(route, target.me, target.name, slot, caller)
         invocation.positional = [sent]
+        invocation.arguments = path_arguments(route, sent)
         outcome = executor.execute_now(invocation)
         if target.me is not None and not route.run.create:
             name_missing_object(outcome, dispatcher, target.me, target.name)
