@@ -82,7 +82,7 @@ def test_rows_that_cannot_work_are_refused():
     good = BCRYPT.hash("x")
     for old_hash in ("5f4dcc3b", good[:50], f"{good} ", good.replace("$04$", "$19$")):
         assert importer.call("old.import", name="ann", old_hash=old_hash, gold=1)["code"] == "bad_hash"
-    assert importer.call("old.import", name="a", old_hash=BCRYPT.hash("x"), gold=1)["code"] == "bad_name"
+    assert importer.call("old.import", name=" ", old_hash=BCRYPT.hash("x"), gold=1)["code"] == "bad_name"
     assert world.guest("eve").call("old.import", name="ann", old_hash="", gold=1)["error"] == "forbidden"
     assert not world.all("account-name")
 

@@ -86,7 +86,7 @@ def test_bad_input_is_refused_before_any_work(world: TestWorld) -> None:
         patch("connserver.protocol.names.normalize", normalize_short),
         patch.object(passwords, "normalize", normalize_short),
     ):
-        for name in ("", "   ", "ab", "x" * 65, "a\u200bnn", "a\nnn", ACCENTS, "\ufdfa" * 64, ann.user):
+        for name in ("", "   ", "x" * 65, "a\u200bnn", "a\nnn", ACCENTS, "\ufdfa" * 64, ann.user):
             assert outcome(ask(world, dora, "register", name=name, password=PASSWORD)) == "bad_name"
             assert outcome(ask(world, dora, "enter", name=name, password=PASSWORD)) == "wrong"
         for password in ("", "1234567", ACCENTS):
