@@ -6,7 +6,6 @@ from connserver.errors import ERROR_CODES, ClientError, Refused
 from connserver.limits import Limits
 from connserver.protocol.model import Message, Value
 
-HEAD = ("msg", "id", "status")
 REPLY_LIMITS = Limits(nesting_levels=64, fields=100_000)
 """Replies can be deeper and have more fields than requests. CLIENT_MESSAGE_BYTES limits their size."""
 
@@ -30,11 +29,6 @@ def number(message: Message, name: str) -> float:
 def seconds(message: Message) -> float:
     """The timestamp `t` of a state update, or 0 if it has none."""
     return number(message, "t")
-
-
-def result_of(reply: Message) -> Message:
-    """A reply's result: its fields without the envelope."""
-    return {name: value for name, value in reply.items() if name not in HEAD}
 
 
 def error_of(reply: Message) -> ClientError:

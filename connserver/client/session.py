@@ -19,7 +19,7 @@ from connserver.client.calls import Call, Calls
 from connserver.client.effects import Answered, ClientEffect, Send
 from connserver.client.events import ClientEvent, DirectEvent, EventsLost, Loss
 from connserver.client.inputs import Inputs
-from connserver.client.reading import error_of, integer, result_of, text
+from connserver.client.reading import error_of, integer, text
 from connserver.client.room import Ask, Room, Submit
 from connserver.client.shares import SharedState, Shares, local_time
 from connserver.client.streams import Stream
@@ -36,6 +36,7 @@ from connserver.limits import (
     ROOM_HISTORY,
 )
 from connserver.protocol.model import Message, Value
+from connserver.protocol.results import result_of
 
 RETRYABLE: Final = frozenset({"unavailable", "overloaded", "rate_limited", "timeout"})
 """Errors after which a call can succeed later."""

@@ -52,6 +52,11 @@ def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
     return result
 
 
+def outgoing_map(entries: Mapping[Any, Any]) -> Message:
+    """Copy a result, which can have any keys, with `outgoing`."""
+    return _Copier().copy_map(entries, OUTGOING_DEPTH + 1, "")
+
+
 def unreserved(fields: Message, what: str) -> Message:
     """Return the fields unchanged. Raises `ValueError` if the client protocol reserves one of their names."""
     reserved = RESERVED.intersection(fields)
@@ -114,12 +119,15 @@ class _Copier(Struct, gc=False):
         path = path if len(path) <= MAX_PATH_CHARS else path[:MAX_PATH_CHARS] + "…"
         if not isinstance(value, dict):
             return [self.copy(item, levels - 1, f"{path}[{number}]") for number, item in enumerate(value)]
+        return self.copy_map(value, levels, path)
+
+    def copy_map(self, value: Mapping[Any, Any], levels: int, path: str) -> Message:
         result: Message = {}
         for name, item in value.items():
             key = name if type(name) is str else plain_key(name)
             if not is_key(key):
                 raise ValueError(f"{_prefix(path)}{bad_key(key)}")
-            result[key] = self.copy(item, levels - 1, f"{path}.{key}")
+            result[key] = self.copy(item, levels - 1, f"{path}.{key}" if path else key)
         if len(result) != len(value):
             raise ValueError(f"{_prefix(path)}two keys are sent as the same string, such as 1 and '1'")
         return result
@@ -127,6 +135,8 @@ class _Copier(Struct, gc=False):
     def _copy_other(self, value: Any, levels: int, path: str) -> Value:
         if isinstance(value, Object):
             return f"{value.oid:016x}"
+        if isinstance(value, Mapping):
+            return self._copy_container(dict(value), levels, path)
         if (plain := plain_outer(value)) is not value:
             return self.copy(plain, levels, path)
         remedy = "; raise it instead of returning it" if isinstance(value, Exception) else ""

@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.http import HttpResponse
-from connserver.plugin.values import outgoing, outgoing_fields, unreserved
+from connserver.plugin.values import outgoing, outgoing_fields, outgoing_map, unreserved
 from connserver.protocol.model import Message
 from connserver.protocol.plain_values import is_value_class, plain_outer
 from partition.kernel.handlers.http_results import http_result
 
 
-def reply_fields_of(value: Any, is_http: bool) -> Message:
-    """The fields of the reply for a returned value; ValueError if it cannot be sent."""
+def reply_fields_of(value: Any, is_http: bool, level: int) -> Message:
+    """The result for a returned value, at a feature level; ValueError if it cannot be sent."""
     if type(value) is not dict and is_value_class(type(value)):
         value = plain_outer(value)
     if is_http:
@@ -21,5 +22,7 @@ def reply_fields_of(value: Any, is_http: bool) -> Message:
     if isinstance(value, HttpResponse):
         value = value.to_message()
     if isinstance(value, (dict, Mapping)) and type(next(iter(value), "")) is str:
-        return unreserved(outgoing_fields(value, "the returned map"), "the returned map")
+        if level < FeatureLevel.SAFE_RULES:  # an older worker would let the keys replace a reply's own fields
+            return unreserved(outgoing_fields(value, "the returned map"), "the returned map")
+        return outgoing_map(value)
     return {"result": outgoing(value)}

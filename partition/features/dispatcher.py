@@ -161,7 +161,7 @@ class Dispatcher(BaseDispatcher):
         if error is not None or result.value is None:
             return Outcome(error=error)
         try:
-            return Outcome(result=reply_fields_of(result.value, caller.http))
+            return Outcome(result=reply_fields_of(result.value, caller.http, self.level))
         except ValueError as fault:
             incident = self._incidents.report_unheard(
                 f"{function} returned a value that cannot be sent: {fault}"

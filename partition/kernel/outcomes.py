@@ -23,6 +23,7 @@ from connserver.errors import ClientError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
+from connserver.protocol.results import fields_for
 from partition.kernel.executor import Again, Executor
 from partition.kernel.handlers.ancestry import Descendants
 from partition.kernel.handlers.causes import is_payment
@@ -146,7 +147,7 @@ class Outcomes:
                 waits = any(isinstance(each, Background) and each.runs_again for each in outcome.effects)
                 self.replies.mark_pending(request, durable=not waits)
             else:
-                fields = outcome.result if isinstance(outcome.result, dict) else {}
+                fields = fields_for(outcome.result) if isinstance(outcome.result, dict) else {}
                 self.replies.reply(request, fields, outcome.error, durable=outcome.is_durable)
             self.apply_effects(outcome, caller, request)
         if self._turn.writes != writes and outcome.partition in self._transients.unsaved:

@@ -18,6 +18,7 @@ from connserver.plugin import Object
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.plain_values import to_plain
+from connserver.protocol.results import result_of
 from connserver.protocol.shared_changes import apply
 from connserver.protocol.watch_rooms import WATCH_PREFIX
 from partition.kernel.waiting.verdicts import RETRY_S
@@ -84,8 +85,9 @@ class Client:
         return self._cluster.group_of(self.oid)
 
     def call(self, msg: str, /, **fields: Any) -> dict[str, Any]:
-        """Send a request and return the reply.
+        """Send a request and return the reply: `msg`, `id` and `status`, and the result's fields or keys.
 
+        A result's own `msg`, `id` or `status` replaces the reply's.
         What a gateway rejects, such as NUL, NaN or an oversized message, gets the same error here.
         Raises `TimeoutError` if no reply arrives without advancing the clock. Only a wait for a failed
         timer advances it.
@@ -129,7 +131,13 @@ class Client:
             if not self.connected:
                 why = f"the connection was closed: {self.closed}" if self.closed else "the connection is lost"
             raise TimeoutError(f"{msg}: no reply; {why}")
-        return self.replies.pop(number)
+        reply = self.replies.pop(number)
+        if reply["status"] != 0:
+            return reply
+        result = result_of(reply)
+        if "status" in result:  # only the nested form still shows that the call has succeeded
+            return reply | result
+        return {"msg": reply["msg"], "id": number, "status": 0, **result}
 
     def input(self, method: str, /, *, room: str, render_time: float = 0.0, **fields: Any) -> int:
         """Send an input to a fast method of a room, and return its number.

@@ -34,7 +34,7 @@ static int32_t wrong(void *data, cs_context *context, uint64_t me, cs_view argum
     case 13: host->reply(context, (cs_view){NULL, 5}); return CS_OK;
     case 14: host->reply(context, (cs_view){"x", (size_t)1 << 40}); return CS_OK;
     case 15: host->reply(context, TEXT("\x01")); return CS_OK;
-    case 16: host->reply(context, TEXT("\x81\xa6status\x07")); return CS_OK;
+    case 16: host->reply(context, TEXT("\x81\xa1\x01\x07")); return CS_OK;
     case 17: host->reply_of_call(context, 3); return CS_OK;
     case 18: host->reply_of_result(context); return CS_OK;
     case 19: host->call(context, me, NOTHING, TEXT("small.none"), MAP, NOTHING, &call); return CS_OK;

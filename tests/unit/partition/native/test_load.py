@@ -125,7 +125,7 @@ def test_a_table_of_an_earlier_version_has_no_rooms(
         (13, "a view has a size, but its data is NULL"),
         (14, "a view has 1099511627776 bytes, and at most 16777216"),
         (15, "the reply must be a map, not int"),
-        (16, "the field name 'status' is reserved"),
+        (16, "which XML 1.0 does not allow"),
         (17, "reply is that of call 3, but only 0 were made"),
         (18, "it was not called as `then`"),
         (19, "small.none is not an internal method"),

@@ -49,7 +49,7 @@ def give(ctx: Context, me: Player, what: str) -> Any:
 
 @plugin.method("stage.bad")
 def bad(ctx: Context, me: Player, what: str) -> Any:
-    return {"reserved": {"seq": 1}, "complex": {"a": 1j}, "name": {"a b": 1}, "nan": float("nan")}[what]
+    return {"complex": {"a": 1j}, "key": {"a\0": 1}, "nan": float("nan")}[what]
 
 
 @plugin.method("stage.fail")
@@ -152,7 +152,7 @@ def test_a_returned_value_becomes_the_fields_of_the_reply(stage: Stage) -> None:
     assert stage.ok("stage.give", what="object").result == {"result": format_oid(ANN)}
 
 
-@pytest.mark.parametrize("what", ["reserved", "complex", "name", "nan"])
+@pytest.mark.parametrize("what", ["complex", "key", "nan"])
 def test_a_returned_value_that_cannot_be_sent_is_a_plugin_error(stage: Stage, what: str) -> None:
     error, reason = error_of(stage.call("stage.bad", {"what": what}))
     assert error == "plugin_error" and "ValueError" not in reason
