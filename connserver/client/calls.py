@@ -14,6 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver.client.reading import text
+from connserver.errors import ClientError
 from connserver.limits import CLIENT_IN_FLIGHT, MAX_CACHED_REPLIES
 from connserver.protocol.model import Message
 
@@ -23,6 +24,14 @@ if TYPE_CHECKING:
 
 CANCELLED: Final = -1
 """The ticket of a join that was cancelled after it had been sent."""
+
+
+def with_envelope(fields: Message, **envelope: str) -> Message:
+    """Add the client's own fields to the application's. Raises ClientError rather than replace one."""
+    for name, value in envelope.items():
+        if fields.get(name, value) != value:
+            raise ClientError("bad_argument", f"`{name}` is set by the client; choose another field name")
+    return fields | envelope
 
 
 class Call:

@@ -172,7 +172,7 @@ class Clock {
 
 // Compact state updates (docs/reference/protocol.md), with a decoder for the part of MessagePack that they use.
 
-const utf8 = new TextDecoder();
+const utf8 = new TextDecoder("utf-8", { ignoreBOM: true });  // keeps a U+FEFF at the start of a string
 let frame, view, position;  // the frame that is being decoded
 
 /** The shortest of the usual decimal forms of a 32-bit float, so that 0.1 stays 0.1. */
@@ -310,11 +310,31 @@ export class SessionOver extends Error {
 const errorOf = reply => new (reply.error === "refused" ? Refused : CallError)(reply);
 const forCall = (error, sent) => error instanceof SessionOver ? new SessionOver(error.why, error.reason, sent) : error;
 
-// The numbered inputs of one room: docs/reference/netcode.md, "Inputs". Times are in seconds.
+// Encodes what an application sends, and refuses what would not arrive as it is.
 
-function checkInputArguments(method, args) {
-  if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
+/** Such as "Object" or "Map". Unlike `instanceof`, it also works for the values of another frame. */
+const typeOf = value => Object.prototype.toString.call(value).slice(8, -1);
+
+/** JSON.stringify alone would turn NaN into null, and a Map into {}. */
+const toJson = message => JSON.stringify(message, function (key, value) {
+  const given = this[key];  // `value` is the result of its `toJSON`, if it has one
+  if (Number.isFinite(value) || typeof value === "string" || typeof value === "boolean" || given === null) return value;
+  const type = typeOf(given);
+  if (type === "Uint8Array" || type === "ArrayBuffer") return base64(new Uint8Array(given));
+  if (value === undefined ? !Array.isArray(this) : Array.isArray(value) || typeOf(value) === "Object") return value;
+  const reason = `${key}: ${type === "Number" ? given : type} cannot be sent; use finite numbers, strings, arrays and plain objects`;
+  throw new CallError({ error: "bad_message", reason });
+});
+
+/** Throws unless these fields can be the arguments of a call or an input. `room`: the one that it addresses, if any. */
+function checkFields(method, fields, room) {
+  if (typeOf(fields) !== "Object") throw new TypeError(`the arguments of ${method} must be an object, such as { x: 1 }`);
+  for (const [name, own] of [["msg", method], ["id"], ["room", room ?? fields.room]])
+    if (fields[name] !== undefined && fields[name] !== own)
+      throw new CallError({ error: "bad_argument", reason: `${name} is set by the client; choose another field name` });
 }
+
+// The numbered inputs of one room: docs/reference/netcode.md, "Inputs". Times are in seconds.
 
 class Inputs {
   #room; #link; #methods = []; #number = 0; #inFlight = 0; #ackedAt = 0;
@@ -329,7 +349,7 @@ class Inputs {
 
   /** Returns the input's number, or 0 if it was dropped. */
   send(method, args) {
-    checkInputArguments(method, args);
+    checkFields(method, args, this.#room.name);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
     if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;
@@ -1481,7 +1501,7 @@ class AvatarInputs {
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
     const number = this.#isOpen ? this.#number + 1 : 0;
-    const input = { number, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    const input = { number, method, args: JSON.parse(toJson(args)), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
     if (number) {
       this.#resend();
       this.#write(input);
@@ -1779,7 +1799,7 @@ export class World extends Unproxied {
   }
 
   input(method, args = {}) {
-    checkInputArguments(method, args);
+    checkFields(method, args);
     return this.#inputs.send(method, args, this.renderTime);
   }
 
@@ -1953,7 +1973,6 @@ const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => performance.now();
 const bytes = text => new TextEncoder().encode(text).length;
-const encodeBytes = (_, value) => value instanceof Uint8Array || value instanceof ArrayBuffer ? base64(new Uint8Array(value)) : value;
 
 function some(map, test) {
   for (const value of map.values()) if (test(value)) return true;
@@ -2115,6 +2134,7 @@ export class Client extends Shares {
   /** Resolves to the result, or with `wantsRoom` to the joined room. `room`: the room that the call addresses. */
   #startCall(method, fields, room, wantsRoom) {
     return new Promise((resolve, reject) => {
+      checkFields(method, fields ?? {}, room);
       const message = { ...fields };
       message.msg = `${method}`;
       message.id = undefined;
@@ -2134,7 +2154,7 @@ export class Client extends Shares {
 
   /** Checks the size locally: the gateway replies to other invalid messages, but disconnects after an oversized one. */
   #encode(message, limit = this.#hello.limits.message_bytes - ID_BYTES) {
-    const text = JSON.stringify(message, encodeBytes);
+    const text = toJson(message);
     if (text.length * 3 > limit && bytes(text) > limit)
       throw new CallError({ error: "too_large", reason: `the message is longer than the limit of ${limit} bytes` });
     return text;
@@ -2656,7 +2676,7 @@ export class Client extends Shares {
     clearTimeout(call.timer);
     call.sends++;
     if (this.#calls.size < 2 && !this.#pings) this.#scheduleSilenceCheck();
-    this.#sendText(`${(call.text ?? JSON.stringify(call.message, encodeBytes)).slice(0, -1)},"id":${call.id}}`);
+    this.#sendText(`${(call.text ?? toJson(call.message)).slice(0, -1)},"id":${call.id}}`);
   }
 
   #forget(call) {
@@ -2683,7 +2703,9 @@ export class Client extends Shares {
     }
   }
 
-  #answer({ resolve, wantsRoom }, { msg, id, status, ...result }, room) { resolve?.(wantsRoom ? room : result); }
+  #answer({ resolve, wantsRoom }, { msg, id, status, ...fields }, room) {
+    resolve?.(wantsRoom ? room : fields.code === "nested" ? fields.result : fields);
+  }
 
   #fail(call, error) {
     const room = !call.reject && this.rooms.get(call.room);

@@ -12,6 +12,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
+from connserver.client.calls import with_envelope
 from connserver.client.events import (
     Change,
     Loss,
@@ -153,7 +154,7 @@ class Room(Shares[S]):
 
     async def _request(self, method: str, fields: Message) -> Message:
         try:
-            return await self._send_call(method, {**fields, "room": self.name})
+            return await self._send_call(method, with_envelope(fields, room=self.name))
         except ClientError as error:
             if error.error != "forbidden" or not self._end_reason:
                 raise

@@ -19,6 +19,7 @@ from typing import Any, Final, Self, assert_never, cast
 from websockets.exceptions import WebSocketException
 
 from connserver.client.addresses import Address
+from connserver.client.calls import with_envelope
 from connserver.client.effects import (
     Answered,
     ClientEffect,
@@ -332,7 +333,7 @@ class Client(Shares[S]):
             raise RuntimeError("the client is not open: use `async with` or `await client.open()`")
         if method.startswith("room.") and isinstance(room := fields.get("room"), str):
             fields = {**fields, "room": composed(room)}  # events use the normalized name
-        message: Message = _with_lists({**fields, "msg": method})
+        message: Message = _with_lists(with_envelope(fields, msg=method))
         self._validate(message)
         ticket, effects = self._machine.call(message, self._now())
         answer: asyncio.Future[Answered]
@@ -348,7 +349,7 @@ class Client(Shares[S]):
     def _check_input(self, room: str, method: str, fields: Message) -> Message:
         """Validate an input, and return its fields as they are sent."""
         fields = cast("Message", _with_lists(fields))
-        size = self._validate({**fields, "msg": method, "room": room})  # the call form is the longer one
+        size = self._validate(with_envelope(fields, msg=method, room=room))  # the longer form, as a call
         if size > MAX_INPUT_BYTES:
             reason = f"input {method} has {size} bytes; the limit is {MAX_INPUT_BYTES}: send it with `call`"
             raise ClientError("too_large", reason)

@@ -1,9 +1,10 @@
 // The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
 import { DIAGONAL_RATIO, HEADING_SCALE, PENDING_S, SHARP_TURN, STEER_REPEAT_S, STEER_S, TURN_LAG } from "./constants.js";
 import { Sheet } from "./floors.js";
+import { toJson } from "./messages.js";
 import { Route } from "./route.js";
 import { slide } from "./slide.js";
-import { abs, copy, localTime, max } from "./values.js";
+import { abs, localTime, max } from "./values.js";
 
 const STEER = "avatar.steer";
 export const WALK = "avatar.walk";
@@ -43,7 +44,7 @@ export class AvatarInputs {
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
     const number = this.#isOpen ? this.#number + 1 : 0;
-    const input = { number, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    const input = { number, method, args: JSON.parse(toJson(args)), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
     if (number) {
       this.#resend();
       this.#write(input);

@@ -7,6 +7,7 @@ import {
   SILENCE_MS, SLOW_RTT_S, SLOW_TOKEN_MS, TLS_RECORD_BYTES, TOKEN_WAIT_MS, UNREAD_EVENTS, UPLOAD_BYTES_PER_S,
 } from "./constants.js";
 import { CallError, SessionOver, errorOf, forCall } from "./errors.js";
+import { checkFields, toJson } from "./messages.js";
 import { Room } from "./room.js";
 import { Shares } from "./shares.js";
 import { Stream } from "./stream.js";
@@ -21,7 +22,6 @@ const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => performance.now();
 const bytes = text => new TextEncoder().encode(text).length;
-const encodeBytes = (_, value) => value instanceof Uint8Array || value instanceof ArrayBuffer ? base64(new Uint8Array(value)) : value;
 
 function some(map, test) {
   for (const value of map.values()) if (test(value)) return true;
@@ -183,6 +183,7 @@ export class Client extends Shares {
   /** Resolves to the result, or with `wantsRoom` to the joined room. `room`: the room that the call addresses. */
   #startCall(method, fields, room, wantsRoom) {
     return new Promise((resolve, reject) => {
+      checkFields(method, fields ?? {}, room);
       const message = { ...fields };
       message.msg = `${method}`;
       message.id = undefined;
@@ -202,7 +203,7 @@ export class Client extends Shares {
 
   /** Checks the size locally: the gateway replies to other invalid messages, but disconnects after an oversized one. */
   #encode(message, limit = this.#hello.limits.message_bytes - ID_BYTES) {
-    const text = JSON.stringify(message, encodeBytes);
+    const text = toJson(message);
     if (text.length * 3 > limit && bytes(text) > limit)
       throw new CallError({ error: "too_large", reason: `the message is longer than the limit of ${limit} bytes` });
     return text;
@@ -724,7 +725,7 @@ export class Client extends Shares {
     clearTimeout(call.timer);
     call.sends++;
     if (this.#calls.size < 2 && !this.#pings) this.#scheduleSilenceCheck();
-    this.#sendText(`${(call.text ?? JSON.stringify(call.message, encodeBytes)).slice(0, -1)},"id":${call.id}}`);
+    this.#sendText(`${(call.text ?? toJson(call.message)).slice(0, -1)},"id":${call.id}}`);
   }
 
   #forget(call) {
@@ -751,7 +752,9 @@ export class Client extends Shares {
     }
   }
 
-  #answer({ resolve, wantsRoom }, { msg, id, status, ...result }, room) { resolve?.(wantsRoom ? room : result); }
+  #answer({ resolve, wantsRoom }, { msg, id, status, ...fields }, room) {
+    resolve?.(wantsRoom ? room : fields.code === "nested" ? fields.result : fields);
+  }
 
   #fail(call, error) {
     const room = !call.reject && this.rooms.get(call.room);

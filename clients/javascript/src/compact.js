@@ -1,7 +1,7 @@
 // Compact state updates (docs/reference/protocol.md), with a decoder for the part of MessagePack that they use.
 import { base64, empty } from "./values.js";
 
-const utf8 = new TextDecoder();
+const utf8 = new TextDecoder("utf-8", { ignoreBOM: true });  // keeps a U+FEFF at the start of a string
 let frame, view, position;  // the frame that is being decoded
 
 /** The shortest of the usual decimal forms of a 32-bit float, so that 0.1 stays 0.1. */

@@ -1,10 +1,7 @@
 // The numbered inputs of one room: docs/reference/netcode.md, "Inputs". Times are in seconds.
 import { FALLBACK_IN_FLIGHT, PENDING_S, STALL_S } from "./constants.js";
-import { copy, isMap, localTime, max, min } from "./values.js";
-
-export function checkInputArguments(method, args) {
-  if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
-}
+import { checkFields } from "./messages.js";
+import { copy, localTime, max, min } from "./values.js";
 
 export class Inputs {
   #room; #link; #methods = []; #number = 0; #inFlight = 0; #ackedAt = 0;
@@ -19,7 +16,7 @@ export class Inputs {
 
   /** Returns the input's number, or 0 if it was dropped. */
   send(method, args) {
-    checkInputArguments(method, args);
+    checkFields(method, args, this.#room.name);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
     if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;

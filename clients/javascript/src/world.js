@@ -1,7 +1,7 @@
 // The client's copy of a world: docs/reference/protocol.md and docs/reference/netcode.md, "Worlds".
 import { AvatarInputs, WALK } from "./avatar.js";
 import { DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S } from "./constants.js";
-import { checkInputArguments } from "./inputs.js";
+import { checkFields } from "./messages.js";
 import { Route, Trajectory } from "./route.js";
 import { notify } from "./shares.js";
 import { ChunkLoader, WorldMap, applyPatch, keepWindow } from "./tiles.js";
@@ -91,7 +91,7 @@ export class World extends Unproxied {
   }
 
   input(method, args = {}) {
-    checkInputArguments(method, args);
+    checkFields(method, args);
     return this.#inputs.send(method, args, this.renderTime);
   }
 

@@ -238,7 +238,7 @@ namespace ConnServer
 
         Call Begin(string method, Map fields)
         {
-            var message = (Map)Map.Copy((fields ?? new Map()).With("msg", method));
+            var message = (Map)Map.Copy(Map.Arguments(fields, method).With("msg", method));
             var call = new Call(message, now + (long)(PatienceS * 1000));
             if (Encoding.UTF8.GetByteCount(call.Text) > MaxBytes)
             {

@@ -56,7 +56,7 @@ namespace ConnServer
             bool isStream = methods.Contains(method);
             if (!isStream && callsInFlight >= FallbackInFlight)
                 return 0;
-            var values = (Map)Map.Copy(args ?? new Map());
+            var values = (Map)Map.Copy(Map.Arguments(args, method, room.Name));
             double now = Shares.Clock();
             // When updates are late, the screen shows the newest state rather than the one at the render time.
             double time = room.Time > 0 ? Math.Round(Math.Min(room.Timeline.Read(now), room.Time), 3) : 0;

@@ -37,8 +37,8 @@ namespace ConnServer
 
         static void Write(double number, StringBuilder to)
         {
-            if (Math.Floor(number) == number && Math.Abs(number) < 1e18)
-                to.Append((long)number);
+            if (Math.Floor(number) == number && Math.Abs(number) <= Map.LargestInteger)
+                to.Append(number < 0 ? "-" : "").Append((long)Math.Abs(number));  // some cultures have another sign
             else
                 to.Append(number.ToString("R", CultureInfo.InvariantCulture));
         }

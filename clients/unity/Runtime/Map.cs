@@ -13,7 +13,7 @@ namespace ConnServer
     /// </remarks>
     public sealed class Map : Dictionary<string, object>
     {
-        const double LargestInteger = 9007199254740991;
+        internal const double LargestInteger = 9007199254740991;
         static readonly List<object> NoItems = new List<object>();
         const int MaxOrderedEntries = 1000;
 
@@ -47,8 +47,9 @@ namespace ConnServer
         /// <summary>A field that is a number.</summary>
         public double GetNumber(string name, double otherwise = 0) => Get(name) is double value ? value : otherwise;
 
-        /// <summary>A field that is an integer.</summary>
-        public long GetInteger(string name, long otherwise = 0) => (long)GetNumber(name, otherwise);
+        /// <summary>A field that is an integer. A fraction is cut off.</summary>
+        public long GetInteger(string name, long otherwise = 0) =>
+            Get(name) is double value && Math.Abs(value) <= LargestInteger ? (long)value : otherwise;
 
         /// <summary>A string field; <c>""</c> if there is none.</summary>
         public string GetText(string name) => Get(name) as string ?? "";
@@ -77,6 +78,18 @@ namespace ConnServer
             return rest;
         }
 
+        /// <summary>Returns the arguments of a call or input, unless the client's own fields would replace one.</summary>
+        internal static Map Arguments(Map fields, string method, string room = null)
+        {
+            if (fields == null)
+                return new Map();
+            if (fields.ContainsKey("id") || !Equals(fields.Get("msg") ?? method, method))
+                throw new ArgumentException("msg and id are set by the client; choose another field name");
+            if (room != null && !Equals(fields.Get("room") ?? room, room))
+                throw new ArgumentException("room is set by the client; choose another field name");
+            return fields;
+        }
+
         /// <summary>A copy of a value, with the types that received values have.</summary>
         /// <exception cref="ArgumentException">The value cannot be encoded as JSON.</exception>
         internal static object Copy(object value, int level = 0)
@@ -100,14 +113,21 @@ namespace ConnServer
                     fields[field.Key] = Copy(field.Value, level + 1);
                 return fields;
             }
+            if (value is IDictionary dictionary)
+            {
+                var entries = new Map();
+                foreach (DictionaryEntry entry in dictionary)
+                    entries.Add(KeyOf(entry.Key), Copy(entry.Value, level + 1));
+                return entries;
+            }
             if (value is IConvertible other && IsNumber(other.GetTypeCode()))
             {
                 double converted = other.ToDouble(Invariant);
-                if (Math.Abs(converted) > LargestInteger)
+                if (Math.Abs(converted) > LargestInteger || (value is decimal exact && exact != (decimal)converted))
                     throw new ArgumentException(value + " loses precision in JSON; send it as a string");
                 return converted;
             }
-            if (value is IEnumerable items && !(value is IDictionary))
+            if (value is IEnumerable items && !(value is Array array && array.Rank > 1))
             {
                 var list = new List<object>();
                 foreach (object item in items)
@@ -144,6 +164,15 @@ namespace ConnServer
                 return true;
             }
             return Equals(one, other);
+        }
+
+        static string KeyOf(object key)
+        {
+            if (key is string text)
+                return text;
+            if (key is IConvertible number && IsNumber(number.GetTypeCode()) && number.GetTypeCode() <= TypeCode.UInt64)
+                return number.ToDecimal(Invariant).ToString(Invariant);
+            throw new ArgumentException("a " + key.GetType().Name + " cannot be a key; use strings or integers");
         }
 
         static bool IsNumber(TypeCode type) => type >= TypeCode.SByte && type <= TypeCode.Decimal;

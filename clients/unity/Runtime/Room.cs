@@ -99,7 +99,7 @@ namespace ConnServer
         {
             try
             {
-                return await client.Call(method, (fields ?? new Map()).With("room", Name));
+                return await client.Call(method, Map.Arguments(fields, method, Name).With("room", Name));
             }
             catch (CallError error) when (error.Error == "forbidden" && EndReason != null)
             {

@@ -182,7 +182,7 @@ namespace ConnServer
 
         void Succeed(Call call, Map reply)
         {
-            var result = reply.Without("msg", "id", "status");
+            var result = reply.GetText("code") == "nested" ? reply.GetMap("result") : reply.Without("msg", "id", "status");
             if (!call.IsOwn)
                 client.Deferred.Enqueue(() => call.Done.TrySetResult(result));
         }

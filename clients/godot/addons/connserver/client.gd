@@ -251,6 +251,8 @@ func _call(method: String, fields: Dictionary, min_patience_ms := 0) -> Session.
 
 ## Returns an error if these fields cannot be sent, otherwise null.
 static func _check(method: String, fields: Dictionary, max_bytes: int) -> ConnServerReply:
+	if "id" in fields or str(fields.get("msg", method)) != method:
+		return ConnServerReply._reserved("id" if "id" in fields else "msg")
 	var wrong := Connection.unsendable(fields)
 	if wrong:
 		return ConnServerReply.failed("bad_message", "%s: %s" % [method, wrong])

@@ -191,6 +191,8 @@ static func refusal(url: String, parent: Node) -> String:
 static func unsendable(value: Variant) -> String:
 	if value is Dictionary:
 		for key: Variant in value:
+			if typeof(key) not in [TYPE_STRING, TYPE_STRING_NAME, TYPE_INT]:
+				return "a %s cannot be a key; use a String or an int" % type_string(typeof(key))
 			var problem := unsendable(value[key])
 			if problem:
 				return "%s: %s" % [key, problem]

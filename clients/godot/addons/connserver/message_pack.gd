@@ -29,7 +29,7 @@ func _value() -> Variant:
 	if type < 0xa0:
 		return _array(type - 0x90)
 	if type < 0xc0:
-		return _bytes(type - 0xa0).get_string_from_utf8()
+		return _string(type - 0xa0)
 	if type >= 0xe0:
 		return type - 0x100
 	match type:
@@ -49,7 +49,7 @@ func _value() -> Variant:
 			var bytes := _bytes(_unsigned(1 << (type - 0xc4)))
 			return Marshalls.raw_to_base64(bytes) if bytes else ""
 		0xd9, 0xda, 0xdb:
-			return _bytes(_unsigned(1 << (type - 0xd9))).get_string_from_utf8()
+			return _string(_unsigned(1 << (type - 0xd9)))
 		0xdc, 0xdd:
 			return _array(_unsigned(2 << (type - 0xdc)))
 		0xde, 0xdf:
@@ -84,6 +84,11 @@ func _signed(size: int) -> int:
 
 func _bytes(size: int) -> PackedByteArray:
 	return _buffer.get_data(size)[1] if size and _has(size) else PackedByteArray()
+
+
+## The engine drops a U+FEFF at the start of a string, so a space precedes it.
+func _string(size: int) -> String:
+	return (PackedByteArray([0x20]) + _bytes(size)).get_string_from_utf8().substr(1)
 
 
 func _array(size: int) -> Array:

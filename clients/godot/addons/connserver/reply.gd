@@ -25,6 +25,9 @@ var may_have_run := false
 
 
 func _init(fields := {}) -> void:
+	if fields.get("code") == "nested" and not "error" in fields:
+		result = fields.result
+		return
 	result = fields.duplicate()
 	error = str(fields.get("error", ""))
 	reason = str(fields.get("reason", ""))
@@ -35,6 +38,10 @@ func _init(fields := {}) -> void:
 
 func _to_string() -> String:
 	return "%s: %s" % [error, reason] if error else str(result)
+
+
+static func _reserved(field: String) -> ConnServerReply:
+	return failed("bad_argument", "%s is set by the client; choose another field name" % field)
 
 
 static func failed(of_error: String, of_reason: String, has_run := false) -> ConnServerReply:

@@ -81,6 +81,8 @@ func _init(room_name: String, client: ConnServerClient, deferred: Array[Callable
 
 ## Calls a room method. It runs exactly once, even if connections drop in the meantime.
 func call_method(method: String, fields := {}) -> ConnServerReply:
+	if str(fields.get("room", name)) != name:
+		return ConnServerReply._reserved("room")
 	var reply := await _client.call_method(method, fields.merged({room = name}, true))
 	if reply.error == "forbidden" and _end_reason:
 		reply.reason = _not_a_member(reply.error).reason

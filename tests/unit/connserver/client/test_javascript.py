@@ -23,4 +23,4 @@ def test_the_minified_file_is_built_from_the_source() -> None:
 
 def test_the_minified_file_is_small() -> None:
     assert len(gzip.compress(SHIPPED, mtime=0)) < 21 * 1024
-    assert len(SHIPPED) < 49 * 1024
+    assert len(SHIPPED) < 50 * 1024
