@@ -127,7 +127,7 @@ class _Copier(Struct, gc=False):
             key = name if type(name) is str else plain_key(name)
             if not is_key(key):
                 raise ValueError(f"{_prefix(path)}{bad_key(key)}")
-            result[key] = self.copy(item, levels - 1, f"{path}.{key}" if path else key)
+            result[key] = self.copy(item, levels - 1, f"{path}.{key}")
         if len(result) != len(value):
             raise ValueError(f"{_prefix(path)}two keys are sent as the same string, such as 1 and '1'")
         return result
