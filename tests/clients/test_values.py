@@ -23,7 +23,7 @@ import pytest
 
 from connserver.client import Client
 from connserver.errors import ClientError
-from tests.clients import mono, test_cpp
+from tests.clients import mono
 from tests.clients.godot import engine, native
 from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.commits import ROOT
@@ -161,8 +161,10 @@ def test_unity(cluster: Cluster, tmp_path: Path) -> None:
     check(cluster, "unity", program(*command), arrived, refused)
 
 
-@pytest.mark.skipif(test_cpp.COMPILER is None, reason="no g++ in PATH")
+@pytest.mark.skipif(shutil.which("g++") is None, reason="no g++ in PATH")
 def test_cplusplus(cluster: Cluster, tmp_path: Path) -> None:
-    command = test_cpp.compiled(PROGRAMS / "send.cpp", tmp_path / "send")
+    command = tmp_path / "send"
+    options = ["-std=c++17", "-pthread", f"-I{ROOT / 'clients/cpp'}", "-o", str(command)]
+    subprocess.check_call(["g++", *options, PROGRAMS / "send.cpp"])
     arrived = {"tiny": TINY, "whole": 1e16, "float": 0.10000000149011612}
     check(cluster, "cpp", program(command), arrived, "huge, uint64, nan, infinity, latin, nul, no map")
