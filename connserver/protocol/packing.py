@@ -1,16 +1,22 @@
 """Reusable MessagePack packers, and the headers of lists and maps.
 
 Creating a `msgpack.Packer` takes longer than using it, so hot paths reuse them. After a MemoryError, a packer
-retains the bytes that it could not return and would prepend them to its next result. The wrappers here reset
-it, and no other module may create one.
+retains the bytes that it could not return and would prepend them to its next result. Its buffer also never
+shrinks, so one huge value would count against the process's memory for good. The wrappers here replace the
+packer in both cases, and no other module may create one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final
 
 import msgpack
+
+MAX_KEPT_BYTES: Final = 1 << 18
+"""A packer is replaced after a larger result."""
+_new_packer: Final = partial(msgpack.Packer, buf_size=1024)  # noqa: TID251
 
 _SHORT_ARRAYS: Final = [bytes([0x90 | size]) for size in range(16)]
 _SHORT_MAPS: Final = [bytes([0x80 | size]) for size in range(16)]
@@ -21,30 +27,32 @@ def reusable_packer(**options: Any) -> Callable[[Any], bytes]:
 
     It needs no lock as long as a `default` in the options does not use it.
     """
-    packer = msgpack.Packer(**options)  # noqa: TID251
-    pack_value = packer.pack
-    reset = packer.reset
+    pack_value: Callable[[Any], bytes] | None = None
 
     def pack(value: Any) -> bytes:
+        nonlocal pack_value
+        if pack_value is None:
+            pack_value = _new_packer(**options).pack
         try:
-            return pack_value(value)  # type: ignore[no-any-return]
+            packed = pack_value(value)
         except BaseException:
-            reset()
+            pack_value = None
             raise
+        if len(packed) > MAX_KEPT_BYTES:
+            pack_value = None
+        return packed
 
     return pack
 
 
 def reusable_item_packer(**options: Any) -> Callable[[Iterable[Any]], list[bytes]]:
-    """Like `reusable_packer`, but packs each of many values without a Python call for each."""
-    packer = msgpack.Packer(**options)  # noqa: TID251
+    """Like `reusable_packer`, but packs each of many values without a Python call for each.
+
+    Each call has its own packer, which costs less than checking the size of every result.
+    """
 
     def pack_each(values: Iterable[Any]) -> list[bytes]:
-        try:
-            return list(map(packer.pack, values))
-        except BaseException:
-            packer.reset()
-            raise
+        return list(map(_new_packer(**options).pack, values))
 
     return pack_each
 

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tracemalloc
+from contextlib import suppress
 
 import msgpack
 import pytest
 
-from connserver.protocol.packing import array_header, map_header, reusable_packer
+from connserver.protocol.packing import array_header, map_header, reusable_item_packer, reusable_packer
 
 AT_THE_LIMIT = """
 import resource
 from connserver.protocol.packing import reusable_packer
 
 pack = reusable_packer()
-pack({"text": "x" * (8 << 20)})  # its buffer is large enough from now on
 with open("/proc/self/statm") as file:
     used = int(file.read().split()[5]) * resource.getpagesize()
 text = "x" * (8 << 20)
-resource.setrlimit(resource.RLIMIT_DATA, (used + (12 << 20), -1))
+resource.setrlimit(resource.RLIMIT_DATA, (used + (44 << 20), -1))
 failed, held = 0, []
 while not failed:
     try:
@@ -51,3 +52,17 @@ def test_headers_match_the_msgpack_library(size: int) -> None:
     pairs = b"".join(msgpack.packb(number) + b"\xc0" for number in range(size))
     assert msgpack.unpackb(map_header(size) + pairs, strict_map_key=False) == dict.fromkeys(range(size))
     assert msgpack.packb(dict.fromkeys(range(size))) == map_header(size) + pairs
+
+
+@pytest.mark.parametrize("new_packer", [reusable_packer, reusable_item_packer])
+@pytest.mark.parametrize("last_item", [1, object()], ids=["packed", "refused"])
+def test_a_packer_gives_back_the_memory_of_a_large_value(new_packer, last_item: object) -> None:
+    pack, value = new_packer(), ["x" * (8 << 20), last_item]
+    tracemalloc.start()
+    try:
+        with suppress(TypeError):
+            pack(value)
+        kept, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept < 1 << 20 < peak
