@@ -39,7 +39,7 @@ class Incidents(AdminRecord, omit_defaults=True):
 
 @operation("incident.list", VIEWER, Effect.READS)
 def list_incidents(admin: Admin, limit: Limit = 100) -> Incidents:
-    """Return the most recent incidents of all machines."""
+    """Return the most recent incidents of all machines. Those of this host need no running cluster."""
     remote, missing = _ask_other_machines(admin, "", limit)
     # A set, because the nodes of one machine share its logs.
     incidents = {
@@ -62,13 +62,10 @@ def incident_lines(admin: Admin, incident: str, limit: int = 100) -> list[LogFie
     missing = list[str]()
     lines = read_incidents(folder, incident, limit) if incident else []
     if incident and (not lines or incident.startswith(CRASH_INCIDENT)):
-        try:
-            remote, missing = _ask_other_machines(admin, incident, limit)
-            for line in remote:
-                if line not in lines:  # the nodes of one machine share its logs
-                    lines.append(line)
-        except ClusterError as error:
-            missing = [str(error)]
+        remote, missing = _ask_other_machines(admin, incident, limit)
+        for line in remote:
+            if line not in lines:  # the nodes of one machine share its logs
+                lines.append(line)
     if not lines:
         others = f"not every other machine was searched ({'; '.join(missing)})" if missing else ""
         raise ClusterError(
@@ -80,10 +77,15 @@ def incident_lines(admin: Admin, incident: str, limit: int = 100) -> list[LogFie
 
 def _ask_other_machines(admin: Admin, incident: str, limit: int) -> tuple[list[LogFields], list[str]]:
     """Return the lines from the other nodes that hold a group, and why some nodes have not answered."""
-    group_on = {node: route.group for route in admin.call(ListRoutes()).routes for node in route.replicas}
+    try:
+        routes = admin.call(ListRoutes()).routes
+        nodes = admin.call(GetStatus()).nodes
+    except ClusterError as error:
+        return [], [] if admin.locations.is_one_machine else [str(error)]
+    group_on = {node: route.group for route in routes for node in route.replicas}
     lines = list[LogFields]()
     missing = list[str]()
-    for node in admin.call(GetStatus()).nodes:
+    for node in nodes:
         if node.state != "alive":
             if not admin.locations.log_file(f"g-{node.name}").exists():  # else its logs are on this host
                 missing.append(f"{node.name} is {node.state}")

@@ -44,5 +44,5 @@ class OperatorLog:
         """Return the last entries, newest first."""
         if not self._file.exists():
             return []
-        rows = (parse(line.text) for line in reversed(LogFile(self._file).read()[-limit:]))
+        rows = (parse(line.text) for line in reversed(LogFile(self._file).last(limit)))
         return [{name: row.get(name) for name in SHOWN} for row in rows]

@@ -257,13 +257,12 @@ class WorkerLogs:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._files: dict[Path, LogFile] = {}
-        self.read()
+        self._files = {path: LogFile(path) for path in folder.glob("w-*.log")}
 
     def read(self) -> list[dict[str, Any]]:
         """Return the parsed lines written since the last call, in time order."""
         for path in sorted(self._folder.glob("w-*.log")):
-            self._files.setdefault(path, LogFile(path))
+            self._files.setdefault(path, LogFile(path, from_start=True))
         return [parse(line.text) for line in merge(*[file.read() for file in self._files.values()])]
 
 

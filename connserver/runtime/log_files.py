@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -12,8 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from connserver import system
 
-TAIL_BYTES: Final = 4 << 20
-"""The end of each file that is read at first."""
+BLOCK_BYTES: Final = 1 << 17
 
 INCIDENT_EVENT: Final = "plugin.incident"
 EXCEPTION_CHARS: Final = 200
@@ -67,15 +68,45 @@ def lines(process: str, texts: Iterable[str], *, last: str = "") -> Iterator[Lin
         yield Line(last, process, number, text)
 
 
-class LogFile:
-    """The log of one process, from its last `tail_bytes` on. Each `read` continues where the last one has
-    ended."""
+def _texts(data: bytes) -> list[str]:
+    """The complete lines in these bytes."""
+    return data.decode("utf-8", "replace").replace("\r\n", "\n").split("\n")[:-1]
 
-    def __init__(self, path: Path, tail_bytes: int = TAIL_BYTES) -> None:
+
+def _blocks_backwards(path: Path, end: int) -> Iterator[bytes]:
+    """Yield a log's first `end` bytes and then its rotated file, in blocks that each begin with a line."""
+    for file in (path, path.with_name(f"{path.name}.1")):
+        with suppress(FileNotFoundError), open(file, "rb", opener=system.open_descriptor) as stream:
+            position = end if file == path else stream.seek(0, os.SEEK_END)
+            partial_line = b""
+            while position:
+                size = min(position, max(BLOCK_BYTES, len(partial_line)))
+                position = stream.seek(position - size)
+                data = stream.read(size) + partial_line
+                start = (data.find(b"\n") + 1 or len(data)) if position else 0
+                partial_line = data[:start]
+                yield data[start:]
+
+
+class LogFile:
+    """The log of one process. `read` begins at its present end, and then continues where it has ended."""
+
+    def __init__(self, path: Path, *, from_start: bool = False) -> None:
         self.path = path
-        self._position = max(0, path.stat().st_size - tail_bytes)
-        self._starts_mid_line = self._position > 0 and tail_bytes > 0
+        self._position = 0 if from_start else path.stat().st_size
         self._last_time = ""
+
+    def last(self, count: int) -> list[Line]:
+        """The last `count` lines before that end. Call it before `read`."""
+        texts: list[str] = []
+        for block in _blocks_backwards(self.path, self._position):
+            if not texts:  # an incomplete last line is left to `read`
+                self._position = max(0, self._position - len(block.rpartition(b"\n")[2]))
+            texts[:0] = _texts(block)
+            if len(texts) > count:
+                break
+        timed = self._with_times(texts)
+        return timed[max(0, len(timed) - count) :]
 
     def read(self) -> list[Line]:
         """The complete lines since the last call."""
@@ -84,14 +115,13 @@ class LogFile:
         with open(self.path, "rb", opener=system.open_descriptor) as stream:
             stream.seek(self._position)
             data = stream.read()
-        whole = data[: data.rfind(b"\n") + 1]
-        self._position += len(whole)
-        texts = whole.decode("utf-8", "replace").replace("\r\n", "\n").split("\n")[:-1]
-        if self._starts_mid_line:
-            texts, self._starts_mid_line = texts[1:], False
-        found = list(lines(self.path.stem, texts, last=self._last_time))
-        self._last_time = found[-1].time if found else self._last_time
-        return found
+        self._position += data.rfind(b"\n") + 1
+        return self._with_times(_texts(data))
+
+    def _with_times(self, texts: list[str]) -> list[Line]:
+        timed = list(lines(self.path.stem, texts, last=self._last_time))
+        self._last_time = timed[-1].time if timed else self._last_time
+        return timed
 
 
 def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
@@ -111,17 +141,20 @@ def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
     return matches[-limit:]
 
 
-def search_log(path: Path, key: str, value: str, tail_bytes: int = TAIL_BYTES) -> Iterator[LogFields]:
-    """Yield the recent lines whose field `key` has this value, newest first.
+def search_log(path: Path, key: str, value: str) -> Iterator[LogFields]:
+    """Yield the lines of a log and its rotated file whose field `key` has this value, newest first.
 
-    Only lines that contain the value are decoded, because the console calls this often.
+    Only lines in which the value follows the key are decoded, because the console calls this often.
     """
-    with open(path, "rb", opener=system.open_descriptor) as stream:
-        stream.seek(max(0, path.stat().st_size - tail_bytes))
-        data = stream.read()
-    start = len(data)
-    while (position := data.rfind(value.encode(), 0, start)) >= 0:
-        start, end = data.rfind(b"\n", 0, position) + 1, data.find(b"\n", position)
-        fields = parse(data[start : end if end >= 0 else len(data)].decode("utf-8", "replace"))
-        if str(fields.get(key, "")) == value:
-            yield {"time": "", **fields, "process": path.stem}
+    needle = value.encode()
+    keys = tuple(f"{key}{separator}".encode() for separator in ("=", '="', '":"', '": "'))
+    for block in _blocks_backwards(path, path.stat().st_size):
+        start = len(block)
+        while (position := block.rfind(needle, 0, start)) >= 0:
+            start = position
+            if block.endswith(keys, 0, position):
+                start = block.rfind(b"\n", 0, position) + 1
+                end = block.find(b"\n", position)
+                fields = parse(block[start : end if end >= 0 else None].decode("utf-8", "replace"))
+                if str(fields.get(key, "")) == value:
+                    yield {"time": "", **fields, "process": path.stem}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from pathlib import Path
@@ -100,8 +99,8 @@ def _files(config: ClusterConfig) -> Iterator[BackupFile]:
     """Yield the backups in the audit log that still exist, newest first."""
     entries: dict[str, dict[str, Any]] = {}
     # `Locations.log_dir` would create the folder, which commands take as a sign that game data exists.
-    for log in sorted((config.local.state_dir / config.cluster.name).glob("log/operators.log*")):
-        lines: Iterator[dict[str, Any]] = search_log(log, "operation", "backup", sys.maxsize)
+    for log in (config.local.state_dir / config.cluster.name).glob("log/operators.log"):
+        lines: Iterator[dict[str, Any]] = search_log(log, "operation", "backup")
         for entry in lines:
             if not entry["error"]:
                 entries.setdefault(entry["arguments"]["file"], entry)

@@ -54,8 +54,8 @@ def stop_host(admin: Admin, allow_harm: bool = False, *, say: Callable[[str], No
     if not allow_harm and is_locked(lock):
         protect_last_copies(admin, say=say)
     # Opened at their current end, so that only this shutdown's lines are read.
-    worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
-    backup_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob(f"{BACKUP}.log")]
+    worker_logs = [LogFile(path) for path in admin.locations.log_dir.glob("w-*.log")]
+    backup_logs = [LogFile(path) for path in admin.locations.log_dir.glob(f"{BACKUP}.log")]
     is_upgrading = (task := running_task(folder)) is not None and task.kind == "upgrade"
     if is_upgrading:  # it would start the processes again
         cancel_task(folder, SHUTDOWN_TIMEOUT_S, admin.clock)

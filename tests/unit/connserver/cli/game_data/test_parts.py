@@ -155,8 +155,7 @@ class TestLogs:
         path = tmp_path / "w.log"
         path.write_text("one\ntw")
         log = LogFile(path)
-        # Opened at its size of then: it was small, so from its beginning.
-        assert [line.text for line in log.read()] == ["one"]
+        assert [line.text for line in log.last(5)] == ["one"]
         with path.open("a") as stream:
             stream.write("o\n")
         assert [line.text for line in log.read()] == ["two"]
