@@ -105,7 +105,8 @@ class ClusterView:
         if placement is not None:  # the placement may not include the latest split yet
             groups = Groups(groups.firsts[: len(placement.groups)])
         states: dict[str, NodeStateName] = {name: membership.state(name).value for name in own.names}
-        if membership.is_isolated({row.node for row in processes}):
+        local_nodes = {row.node for row in processes}
+        if membership.is_isolated(local_nodes):
             states |= dict.fromkeys(own.peers, UNREACHABLE)
         if self.duplicate_address:
             states[own.node] = "refused"
@@ -122,6 +123,7 @@ class ClusterView:
             waiting=self.refusal(),
             failures=membership.failures(),
             cuts=self.links.cuts,
+            may_be_cut_off=membership.may_be_cut_off(local_nodes),
             level=self._peering.level,
             leaving=self.leaving,
         )

@@ -176,6 +176,8 @@ class GossipNode:
         self._apply_membership(self.membership.tick(now), now)
         is_changed = self.peering.tick(now)
         is_changed |= self._view.check_for_duplicate(now)
+        local_nodes = {row.node for row in self.local_processes.reports.processes}
+        is_changed |= self.membership.may_be_cut_off(local_nodes) != self.admin_answers.cluster.may_be_cut_off
         if is_changed:
             self._updates.changed(Urgency.AT_ONCE)
         if self._view.duplicate_address:

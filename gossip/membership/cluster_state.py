@@ -64,6 +64,8 @@ class ClusterState:
     """Why gossip processes had to exit, for nodes that have not started again since."""
     cuts: tuple[Cut, ...] = ()
     """Live nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
+    may_be_cut_off: bool = False
+    """Whether this node is alone, and the others may be serving without it, even if they look dead."""
     level: int = OLDEST
     """The active feature level (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()

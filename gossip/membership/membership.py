@@ -42,6 +42,8 @@ class NodeState(Enum):
 
 
 GONE = frozenset({NodeState.DEAD, NodeState.STOPPED})
+REFUSAL_S = 3.0
+"""How long a dead node may refuse connections before a firewall is suspected. A restart takes less."""
 
 
 class MembershipTiming(Struct, frozen=True, kw_only=True):
@@ -114,7 +116,7 @@ class Membership:
         self.peers = {name: PeerNode(name, progress_at=now) for name in peers}
         self.duplicates = DuplicateNodeDetector(process, proof_s=timing.suspect_s, silent_s=timing.dead_s)
         self._refusing: set[str] = set()
-        """Nodes whose host refuses connections: their gossip process has exited, but the network works."""
+        """Nodes whose host refuses connections, because of a firewall or their gossip process's exit."""
         self._failures: dict[str, tuple[int, str]] = {}
         """By node: the incarnation of a process that had to exit, and its reason."""
         self._timing = timing
@@ -231,14 +233,35 @@ class Membership:
 
         `local_nodes` run on this host, so the network cannot explain their silence.
         """
-        return len(self.peers) > 1 and all(
-            peer.state is NodeState.DEAD
+        silent = [peer for peer in self._vanished(local_nodes) if peer.name not in self._refusing]
+        return len(silent) == len(self.peers) > 1
+
+    def may_be_cut_off(self, local_nodes: Collection[str]) -> bool:
+        """Whether this node is alone, while enough others for a quorum may be serving without it.
+
+        A firewall that rejects connections looks like an exit. But a supervisor restarts a process that has
+        exited, so a refusal explains a node's silence only for REFUSAL_S.
+        """
+        if any(peer.state not in GONE for peer in self.peers.values()):
+            return False
+        explained_since = self._ticked_at - self._timing.dead_s - REFUSAL_S
+        unexplained = [
+            peer
+            for peer in self._vanished(local_nodes)
+            if peer.name not in self._refusing or peer.progress_at <= explained_since
+        ]
+        return len(unexplained) > 1
+
+    def _vanished(self, local_nodes: Collection[str]) -> list[PeerNode]:
+        """The nodes of other hosts that have fallen silent without announcing a stop or a failure."""
+        return [
+            peer
+            for peer in self.peers.values()
+            if peer.state is NodeState.DEAD
             and peer.incarnation
-            and peer.name not in self._refusing
             and peer.name not in local_nodes
             and self._failures.get(peer.name, (0, ""))[0] != peer.incarnation
-            for peer in self.peers.values()
-        )
+        ]
 
     # --- details --------------------------------------------------------------------------------
 

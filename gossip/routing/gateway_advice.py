@@ -33,7 +33,7 @@ def gateway_advice(
         cut_off -= misplaced(cluster, routes).keys()  # these are about to move to a node that it reaches
     unserved = {entry.group for entry in routes if _is_served_nowhere(cluster, entry)}
     leave = _reason_to_leave(cluster, cut_off.union(missing) - unserved)
-    at_once = bool(leave) and (cluster.is_isolated or bool(cut_off))
+    at_once = bool(leave) and (cluster.may_be_cut_off or bool(cut_off))
     return GatewayAdvice(leave, cluster.settings, at_once, cluster.level)
 
 
@@ -47,7 +47,7 @@ def _is_served_nowhere(cluster: ClusterState, route: RouteEntry) -> bool:
     if [*route.replicas] == [cluster.node]:
         return True
     # A node that is cut off sees a failover where the others see a working primary.
-    return not cluster.is_isolated and not cluster.is_cut(cluster.node, route.node)
+    return not cluster.may_be_cut_off and not cluster.is_cut(cluster.node, route.node)
 
 
 def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
@@ -73,9 +73,8 @@ def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
 
 
 def _have_exited(cluster: ClusterState, away: list[str]) -> bool:
-    """Whether no other node runs, so that the clients have nowhere to go. Were this node cut off, the others
-    would be "unreachable" and not "dead"."""
-    if len(away) < len(cluster.states) - 1:
+    """Whether no other node serves, so that the clients have nowhere to go."""
+    if cluster.may_be_cut_off or len(away) < len(cluster.states) - 1:
         return False
     return all(cluster.states[name] in ("dead", "stopped") and cluster.incarnations[name] for name in away)
 

@@ -105,3 +105,31 @@ def test_a_page_that_gateways_refuse_is_one_alert() -> None:
     assert mesh.alerts("n3") == [text]
     mesh.run(10.0)  # a gateway that is silent advises nothing
     assert text not in mesh.alerts("n3")
+
+
+@pytest.mark.parametrize("rejecting", [("n1",), ("n1", "n2")])
+def test_a_gateway_leaves_a_node_whose_firewall_rejects_connections(rejecting: tuple[str, ...]) -> None:
+    mesh = serving()
+    mesh.cuts = {way for one in ("n1", "n2") for way in ((one, "n3"), ("n3", one))}
+    mesh.run(0.1)
+    for name in rejecting:
+        mesh.hosts["n3"].machine.refuses_connections(name)
+    mesh.run(4.0)
+    assert not advice(mesh, "n3", ALL), "their supervisors may still restart processes that have crashed"
+    mesh.run(1.0)
+    assert "cut off from the majority" in advice(mesh, "n3", ALL)
+    mesh.cuts.clear()
+    mesh.run(3.0)
+    assert not advice(mesh, "n3")
+
+
+@pytest.mark.parametrize("stopping", [("n1",), ("n1", "n2")])
+def test_the_last_node_keeps_its_clients_if_no_quorum_can_run_without_it(stopping: tuple[str, ...]) -> None:
+    mesh = serving()
+    for name in stopping:
+        mesh._perform(mesh.hosts[name], mesh.hosts[name].machine.stopping(mesh.now))
+    mesh.deliver()
+    mesh.kill("n1")
+    mesh.kill("n2")
+    mesh.run(6.0)
+    assert not advice(mesh, "n3", ALL)

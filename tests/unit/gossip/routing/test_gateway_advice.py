@@ -38,6 +38,7 @@ def advice(
         records=records,
         placement=None,
         waiting=waiting,
+        may_be_cut_off="unreachable" in states.values(),
     )
     return gateway_advice(cluster, routes, [int(group) for group in missing[node]]).leave
 
