@@ -69,8 +69,9 @@ def overdraft(limit: int) -> int:
 
 
 def is_protective(limit: int, total: int, workers: int) -> bool:
-    """Whether this many workers reach their `limit`, in bytes, before they have used `total` bytes."""
-    return 0 < workers * (limit - EMPTY_WORKER_BYTES + EMPTY_WORKER_RESIDENT_BYTES) <= total
+    """Whether this many workers reach their `limit`, in bytes, before a machine of `total` bytes is full."""
+    used = workers * (limit - EMPTY_WORKER_BYTES + EMPTY_WORKER_RESIDENT_BYTES)
+    return 0 < used <= total - OTHER_PROCESSES_BYTES
 
 
 def suitable_limit(total: int, workers: int) -> int:

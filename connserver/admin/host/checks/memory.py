@@ -58,6 +58,13 @@ def limit_advice(config: ClusterConfig) -> str:
     limit = worker_memory_mb(config)
     if not workers or is_protective(limit << 20, total, workers):
         return ""
+    suitable = suitable_limit(total, workers)
+    if not is_protective(suitable << 20, total, workers):  # it was rounded up to the lowest limit
+        return (
+            f"Warning: the {mebibytes(total)} that {scope} has are too little for "
+            f"{counted(workers, 'worker')}, even at the lowest `worker_memory_mb` of {suitable}, so a "
+            "growing game would be killed instead of refusing new data. Add memory, or run fewer nodes here."
+        )
     if config.limits.worker_memory_mb == "auto":
         problem = f'the {limit:,} MiB of `worker_memory_mb = "auto"` are too much here'
     else:
@@ -65,7 +72,7 @@ def limit_advice(config: ClusterConfig) -> str:
     return (
         f"Warning: {problem}, so a growing game would be killed instead of refusing new data. For "
         f"{counted(workers, 'worker')} in the {mebibytes(total)} that {scope} has, set "
-        f"`worker_memory_mb = {suitable_limit(total, workers)}` in `[limits]`."
+        f"`worker_memory_mb = {suitable}` in `[limits]`."
     )
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from connserver.admin.host.checks.memory import limit_advice
 from connserver.config import load_cluster
 from connserver.config.serialization import from_text, to_text
 from connserver.devtools.scaffold import Game, scaffold
@@ -30,3 +31,12 @@ def test_other_values_are_explained(file, value, problem):
     file.write_text(file.read_text().replace('"auto"', value))
     with pytest.raises(ConfigError, match=f"worker_memory_mb: .*{problem}"):
         load_cluster(file)
+
+
+@pytest.mark.parametrize(("mebibytes", "is_warned"), [(512, True), (600, True), (800, True), (850, False)])
+def test_a_machine_that_is_too_small_for_the_lowest_limit_is_warned(file, monkeypatch, mebibytes, is_warned):
+    for module in ("runtime.worker_memory", "admin.host.checks.memory"):
+        monkeypatch.setattr(f"connserver.{module}.total_memory", lambda: (mebibytes << 20, "this machine"))
+    monkeypatch.setattr("connserver.admin.host.checks.memory.groups_on", lambda *_: [0])
+    advice = limit_advice(load_cluster(file))
+    assert "Add memory" in advice if is_warned else not advice
