@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
@@ -16,12 +17,12 @@ from connserver.admin.client import Admin
 from connserver.admin.host.database import database_of_stopped, is_running, is_shared, require_current
 from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.output_files import has_content, write_errors
-from connserver.admin.polling import attempts, until
+from connserver.admin.polling import attempts, retry, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.last_copy import AWAIT_FAILOVER, REPAIR_ARCHIVE
-from connserver.errors import ClusterError, StorageError
+from connserver.errors import ClusterError, DatabaseUnreachable, StorageError
 from connserver.storage.increment_file import COMPACT
 from connserver.storage.replacement import external_dsn, stored_replacement
 from connserver.util.files import Owner, replacing
@@ -35,6 +36,7 @@ STATUS_DELAY_S: Final = 1.0
 """The time within which every node learns the current commit position of all groups."""
 ARCHIVE_TIMEOUT_S: Final = 15.0
 """Limits each of the two waits for earlier changes to reach PostgreSQL."""
+RESTART_TIMEOUT_S: Final = 10.0
 REPLACE_DAMAGED: Final = (
     "The database is damaged. Keep the cluster running, because its workers have all game data, and see "
     '"Replacing the database" in the manual'
@@ -76,7 +78,6 @@ def write_backup(
     """
     from connserver.admin.backup.attachments import append_attachments
     from connserver.config.active_settings import active_config
-    from connserver.storage.connection import Bounds, connect, major_version
     from connserver.storage.dump_programs import programs_for_server
     from connserver.storage.embedded import embedded_dsn
 
@@ -103,12 +104,7 @@ def write_backup(
             dsn = external_dsn(config) or embedded_dsn(locations.storage_dir)
         else:
             dsn = stack.enter_context(database_of_stopped(config, locations))
-        try:
-            with connect(dsn, "backup", Bounds()) as connection:
-                major = major_version(connection)
-        except StorageError as error:
-            remedy = AWAIT_FAILOVER if has_peers else REPAIR_ARCHIVE
-            raise StorageError(f"{str(error).rstrip('?.')}. {remedy}; then try again") from None
+        major = _server_version(admin, dsn, has_peers=has_peers)
         programs = programs_for_server(major, locations.storage_dir, progress.show)
         if is_online:
             as_of = wait_until_archived(admin, dsn)
@@ -137,6 +133,21 @@ def write_backup(
         replaced_bytes=size,
         web_files=attached,
     )
+
+
+def _server_version(admin: Admin, dsn: str, *, has_peers: bool) -> int:
+    """Return PostgreSQL's major version. Waits for a server that is restarting."""
+    from connserver.storage.connection import Bounds, connect, major_version
+
+    attempt = partial(connect, dsn, "backup", Bounds())
+    try:
+        with retry(admin.clock, attempt, (DatabaseUnreachable,), RESTART_TIMEOUT_S, 0.25) as connection:
+            return major_version(connection)
+    except StorageError as error:
+        remedy = AWAIT_FAILOVER if has_peers else REPAIR_ARCHIVE
+        if "the database system is " in str(error):  # starting up, shutting down, or in recovery mode
+            remedy = "Wait until it accepts connections"
+        raise StorageError(f"{str(error).rstrip('?.')}. {remedy}; then try again") from None
 
 
 def backup_path(target: str, cluster: str) -> Path:
