@@ -32,8 +32,10 @@ from msgspec import Meta
 
 import connserver.admin
 from connserver.admin.client import Admin
+from connserver.admin.polling import REPORT_DELAY_S
 from connserver.admin.roles import VIEWER
-from connserver.errors import StateChanged
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable, StateChanged
 from connserver.limits import ADMIN_ROWS
 
 Text: TypeAlias = Annotated[str, Meta(max_length=4_096)]
@@ -41,6 +43,8 @@ Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=4_096)]
 Limit: TypeAlias = Annotated[int, Meta(ge=1, le=ADMIN_ROWS)]
 Group: TypeAlias = Annotated[int, Meta(ge=0)]
 Seconds: TypeAlias = Annotated[float, Meta(gt=0)]
+
+ALERTS_TIMEOUT_S = 2.0
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT", covariant=True)
@@ -187,7 +191,8 @@ def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object])
     is_recorded = role != VIEWER
     error = ""
     try:
-        yield
+        with _with_known_causes(admin):
+            yield
     except Declined:
         is_recorded = False
         raise
@@ -199,3 +204,23 @@ def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object])
         if is_recorded:
             with suppress(OSError):  # a full disk must not hide the outcome of a change that was made
                 admin.audit(name, arguments, error)
+
+
+@contextmanager
+def _with_known_causes(admin: Admin) -> Iterator[None]:
+    """Add the cluster's critical alerts to the error of an operation that gives up after waiting.
+
+    Whatever has timed out knows only what it waited for, and not that a disk is full or a quorum is lost.
+    """
+    started = admin.clock.monotonic()
+    try:
+        yield
+    except ClusterError as error:
+        has_waited = admin.clock.monotonic() - started >= REPORT_DELAY_S
+        if has_waited and type(error) in (ClusterError, Retryable, OutcomeUnknown):
+            with suppress(ClusterError):  # the cluster may be unable to say
+                alerts = admin.call(GetStatus(), timeout_s=ALERTS_TIMEOUT_S).alerts
+                texts = {alert.name: alert.text for alert in alerts if alert.severity == "critical"}
+                causes = [f"The cluster reports: {text}" for text in texts.values() if text not in str(error)]
+                error.args = ("\n".join([str(error), *causes]),)
+        raise

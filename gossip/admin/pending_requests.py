@@ -160,7 +160,7 @@ class PendingRequests:
             if now >= request.deadline:
                 error = OutcomeUnknown(
                     f"{request.receiver} did not answer within {request.timeout_s:g} s; {OUTCOME_UNKNOWN}. "
-                    f"It may be busy, hung or stopped at a breakpoint: see the log of {request.log}"
+                    f"See `cs-cluster status` and the log of {request.log}"
                 )
                 answers += self.failed(number, error)
         return answers

@@ -11,11 +11,13 @@ import pytest
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, Operation, Progress, operation
 from connserver.admin.roles import OPERATOR, VIEWER, Operator
+from connserver.cluster.admin_api.status import Alert
 from connserver.config import ClusterConfig, Locations
 from connserver.console.caller import Caller, Console
 from connserver.console.operations import console_operation
-from connserver.errors import ClusterError
-from tests.support.admin import FakeAdmin
+from connserver.errors import ClusterError, NotFound, OutcomeUnknown
+from tests.support.admin import FakeAdmin, VirtualClock
+from tests.support.status import cluster_status
 
 
 def rename(admin: Admin, user: Name, because: str = "", *, password: str = "") -> str:
@@ -86,3 +88,30 @@ def test_the_console_runs_an_operation_with_progress_as_a_job(caller: Caller) ->
     assert served.call(caller, {"file": "world"}) == {"job": 1}
     assert reported.wait(60)
     assert caller.console.jobs.documents()[0]["lines"] == ["copying world"]
+
+
+class FullDisk(FakeAdmin):
+    def answer(self, command: str, arguments: dict[str, object]) -> object:
+        full = Alert("", "critical", "The disk of n1 is full.", "node:n1", "log-full")
+        return cluster_status(alerts=[full, Alert("", "warning", "A clock is off.", "node:n1", "clock-off")])
+
+
+@pytest.mark.parametrize(
+    ("error", "waits_s", "cause"),
+    [
+        (OutcomeUnknown, 5, "\nThe cluster reports: The disk of n1 is full."),
+        (ClusterError, 60, "\nThe cluster reports: The disk of n1 is full."),
+        (ClusterError, 0, ""),
+        (NotFound, 5, ""),
+    ],
+)
+def test_an_operation_that_gives_up_names_the_cause(error: type[Exception], waits_s: int, cause: str) -> None:
+    def give_up(admin: Admin) -> None:
+        admin.clock.sleep(waits_s)
+        raise error("no answer")
+
+    admin = FullDisk()
+    admin.clock = VirtualClock()
+    with pytest.raises(error) as failure:
+        Operation("user.wait", OPERATOR, Effect.CHANGES, True, give_up)(admin)
+    assert str(failure.value) == f"no answer{cause}"
