@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from connserver.cli.find import admin, load
+from connserver.cli.find import admin
 from connserver.cli.output import console, echo, json_option, on_one_line, print_json, table
 from connserver.limits import ADMIN_ROWS
 from connserver.runtime.log_files import TIME_PREFIX, LogFields, parse
@@ -52,22 +52,19 @@ def logs_command(
       cs-cluster logs --incidents
       cs-cluster logs --incident n1-7
     """
-    from connserver.admin.client import Admin
     from connserver.admin.incidents import incident_lines
     from connserver.admin.logs import tail
-    from connserver.config import Locations
 
     if lists_incidents:
         _print_incidents(context, count, as_json=as_json)
         return
-    config = load(context)
-    locations = Locations(config)
+    cluster = admin(context, lazy=True)
     if incident is not None:
-        with Admin(config, locations, lazy=True) as cluster:
+        with cluster:
             for fields in incident_lines(cluster, incident):
                 _print_incident(fields, as_json=as_json)
         return
-    for line in tail(locations.log_dir, process, count, follow=follow):
+    for line in tail(cluster.locations.log_dir, process, count, follow=follow):
         if as_json:
             print_json({"process": line.process, **parse(line.text)}, pretty=False)
         else:
@@ -79,7 +76,7 @@ def _print_incidents(context: click.Context, count: int, *, as_json: bool) -> No
 
     if not 1 <= count <= ADMIN_ROWS:
         raise click.BadParameter(f"must be from 1 to {ADMIN_ROWS} with --incidents", param_hint="--lines")
-    with admin(context) as cluster:
+    with admin(context, lazy=True) as cluster:
         listed = list_incidents(cluster, count)
     for reason in listed.missing:
         echo(f"warning: the list is incomplete: {reason}", err=True)

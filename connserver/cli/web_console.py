@@ -12,7 +12,7 @@ import click
 from connserver import system
 from connserver.admin.polling import until
 from connserver.admin.roles import login_name
-from connserver.cli.find import admin, load
+from connserver.cli.find import load_started
 from connserver.cli.output import echo, json_option, open_page, print_json
 from connserver.errors import ClusterError
 from connserver.limits import PROCESS_START_S
@@ -56,13 +56,14 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
       cs-cluster console
       cs-cluster console --as ben --role moderator
     """
+    from connserver.admin.client import Admin
     from connserver.admin.host.checks.ports import why_taken
     from connserver.admin.roles import Operator
     from connserver.config import Endpoint, Locations
     from connserver.console.access import TOKEN_LIFETIME_S, Access
     from connserver.supervisor.interface.console_request import end, read_console_request, want
 
-    config = load(context)
+    config = load_started(context)
     folder = Locations(config).cluster_dir
     if stop:
         if not end(folder):
@@ -71,7 +72,8 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     name = name or login_name() or "operator"
     if problem := user_name_problem(name):
         raise click.BadParameter(problem, param_hint="--as")
-    with admin(context) as cluster:  # connect first, so that nothing is written if the cluster is down
+    # Connect first, so that nothing is written if the cluster is down.
+    with Admin(config, Locations(config)) as cluster:
         previous = read_console_request(folder)
         listen = config.console.listen or _address_from_dev(folder)
         if not listen:

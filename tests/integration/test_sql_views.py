@@ -316,7 +316,7 @@ def test_the_settings_of_a_database_do_not_disturb(postgres: str, tmp_path: Path
 
 
 def test_the_command_reads_and_writes_unicode(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("connserver.cli.game_data.sql.load", lambda context: archive.admin.config)
+    monkeypatch.setattr("connserver.cli.find.load_started", lambda context, file: archive.admin.config)
     runner = CliRunner(charset="latin-1")
     done = runner.invoke(sql_command, ["--csv", "-"], input="select '日本' as a".encode("utf-16"))
     assert done.stdout_bytes.decode() == '"a"\n"日本"\n'

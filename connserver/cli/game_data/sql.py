@@ -8,12 +8,10 @@ from typing import Final
 
 import click
 
-from connserver.admin.client import Admin
 from connserver.admin.sql.operations import QueryResult, Snapshot, ViewList, export_csv, list_views, run_query
 from connserver.admin.sql.restricted_query import MAX_RESULT_BYTES
-from connserver.cli.find import load
+from connserver.cli.find import admin
 from connserver.cli.output import console, echo, escaped, json_option, on_one_line, print_json, table
-from connserver.config import Locations
 from connserver.errors import ClusterError
 from connserver.limits import SQL_DEFAULT_ROWS, SQL_MAX_ROWS, SQL_TIMEOUT_S
 from connserver.util.quantities import counted
@@ -59,8 +57,7 @@ def sql_command(
         raise click.UsageError("--csv needs a query, and cannot be combined with --json or --limit")
     if query == "-":
         query = _read_query()
-    config = load(context)
-    with Admin(config, Locations(config), lazy=True) as cluster:
+    with admin(context, lazy=True) as cluster:
         if query is None:
             _print_views(list_views(cluster), as_json=as_json)
         elif as_csv:

@@ -8,7 +8,6 @@ from typing import Final
 import click
 
 from connserver.admin.changes import user_history
-from connserver.admin.client import Admin
 from connserver.admin.players.users import (
     User,
     Users,
@@ -18,7 +17,7 @@ from connserver.admin.players.users import (
     list_users,
     reset_password,
 )
-from connserver.cli.find import admin, load
+from connserver.cli.find import admin
 from connserver.cli.game_data import moderation, privacy
 from connserver.cli.game_data.history import print_history
 from connserver.cli.game_data.player_details import show_command
@@ -34,7 +33,6 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
-from connserver.config import Locations
 from connserver.protocol.model import is_name
 from connserver.protocol.names import user_name_problem
 from connserver.util.quantities import counted
@@ -220,7 +218,7 @@ def token_command(context: click.Context, user: str, roles: tuple[str, ...], day
     if problem := user_name_problem(user):
         raise click.BadParameter(problem, param_hint="NAME")
     _check_roles(roles)
-    with _lazy_admin(context) as cluster:
+    with admin(context, lazy=True) as cluster:
         token = create_token(cluster, user, days, roles)
     echo(token)
 
@@ -242,7 +240,7 @@ def key_command(context: click.Context, roles: tuple[str, ...]) -> None:
       cs-cluster user key --role cashier >shop.key
     """
     _check_roles(roles)
-    with _lazy_admin(context) as cluster:
+    with admin(context, lazy=True) as cluster:
         created = create_key(cluster, roles)
     echo(f"{created.user} logs in with this key", err=True)
     echo(created.key)
@@ -293,9 +291,3 @@ def _check_roles(roles: Iterable[str]) -> None:
     for role in roles:
         if not is_name(role):
             raise click.BadParameter(f"{role!r} is not a valid role name", param_hint="--role")
-
-
-def _lazy_admin(context: click.Context) -> Admin:
-    """Return a client for a command that also works while the cluster is down."""
-    config = load(context)
-    return Admin(config, Locations(config), lazy=True)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from connserver import system
-from connserver.cli.find import load
+from connserver.cli.find import load, load_started
 from connserver.cli.output import TerminalProgress, echo
 from connserver.errors import ConfigError, ConnServerError
 
@@ -49,7 +49,7 @@ def load_anywhere(context: click.Context) -> ClusterConfig:
 def config_for(context: click.Context, source: str) -> ClusterConfig | None:
     """Return the configuration, which only the source "" cannot do without."""
     if not source:
-        return load(context)
+        return load_started(context)
     options = dict(context.find_root().obj)
     try:
         return load_anywhere(context)

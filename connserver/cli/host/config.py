@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING
 
 import click
 
+from connserver.admin.client import Admin
 from connserver.admin.host.settings_edit import Draft, edit_settings, open_draft, plan_edit, pull_settings
 from connserver.admin.host.settings_file import show_settings
 from connserver.cli.confirmation import at_terminal
-from connserver.cli.find import admin, load
+from connserver.cli.find import load
 from connserver.cli.host.apply import UNCHANGED, describe_differences, describe_plan, plan_approver
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import yes_option
+from connserver.config import Locations
 from connserver.errors import ConnServerError
 
 if TYPE_CHECKING:
-    from connserver.admin.client import Admin
     from connserver.admin.host.apply import ApplyPlan
 
 
@@ -47,7 +48,7 @@ def show(context: click.Context, as_json: bool) -> None:
     Example:
       cs-cluster config show
     """
-    with admin(context) as cluster:
+    with _admin_of_file(context) as cluster:
         document = show_settings(cluster)
         name = cluster.config.file.name
     if as_json:
@@ -87,7 +88,7 @@ def edit(context: click.Context, yes: bool) -> None:
         approve(plan)
         edit_settings(cluster, draft=draft, text=text, plan=plan, say=progress.say)
 
-    with admin(context) as cluster, TerminalProgress() as progress:
+    with _admin_of_file(context) as cluster, TerminalProgress() as progress:
         draft = open_draft(cluster)
         cluster.with_stamp(plan_and_apply)
 
@@ -103,9 +104,15 @@ def pull(context: click.Context) -> None:
     Example:
       cs-cluster config pull
     """
-    with admin(context) as cluster:
+    with _admin_of_file(context) as cluster:
         added = pull_settings(cluster, load_config=lambda text: load(context, text=text))
         echo("\n".join([*map(str, added), f"{cluster.config.file.name} is up to date."]))
+
+
+def _admin_of_file(context: click.Context) -> Admin:
+    """These commands compare or rewrite cluster.toml, so it must be valid."""
+    config = load(context)
+    return Admin(config, Locations(config), on_wait=lambda line: echo(line, err=True))
 
 
 def _open_editor(text: str) -> str:

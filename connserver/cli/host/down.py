@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from connserver.cli.find import load
+from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
 
 
@@ -29,12 +29,9 @@ def down_command(context: click.Context, file: str | None, allow_harm: bool, as_
     """
     from msgspec.structs import replace
 
-    from connserver.admin.client import Admin
     from connserver.admin.host.down import stop_host
-    from connserver.config import Locations
 
-    config = load(context, file)
-    with Admin(config, Locations(config), lazy=True) as cluster:
+    with admin(context, file, lazy=True) as cluster:
         result = stop_host(cluster, allow_harm, say=lambda line: echo(line, err=True))
     if as_json:
         print_json(replace(result, archive_errors=()))

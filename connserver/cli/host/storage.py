@@ -8,7 +8,7 @@ import click
 
 from connserver.admin.client import Admin
 from connserver.cli.confirmation import confirm
-from connserver.cli.find import load
+from connserver.cli.find import load, load_started
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import yes_option
 from connserver.config import Locations
@@ -122,7 +122,7 @@ def free(context: click.Context, yes: bool) -> None:
     from connserver.admin.host.full_disk import remedies
     from connserver.config.active_settings import active_config
 
-    config = active_config(load(context))
+    config = active_config(load_started(context))
     outcome = "Nothing was deleted."
     for remedy in remedies(config):
         confirm(f"Delete {remedy.description}?", yes=yes)

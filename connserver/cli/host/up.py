@@ -18,6 +18,7 @@ from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.service import unit_name
+from connserver.admin.host.started import remember_state_dir
 from connserver.admin.host.supervision import run_supervisor
 from connserver.admin.restore.first_start import pending_restore
 from connserver.admin.restore.journal import is_restoring
@@ -153,6 +154,8 @@ def up_command(
             _check_start(config, yes=yes)
     if mode is not _Mode.DETACHED:  # a restore can have made it a copy
         announce_copy(config)
+        if not options["state_dir"]:
+            remember_state_dir(config)
     companion = pending_restore(config)
     match mode:
         case _Mode.FOREGROUND:

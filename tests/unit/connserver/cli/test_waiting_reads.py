@@ -53,7 +53,7 @@ class Connection:
 @pytest.fixture
 def connection(monkeypatch: pytest.MonkeyPatch) -> Connection:
     connection = Connection()
-    monkeypatch.setattr(find, "load", lambda context: connection.cluster.config)
+    monkeypatch.setattr(find, "load_started", lambda context, file: connection.cluster.config)
     monkeypatch.setattr(client, "_Connection", lambda config, locations: connection)
     monkeypatch.setattr(Admin, "read_stamp", connection.cluster.read_stamp)
     monkeypatch.setattr(client, "Admin", partial(Admin, clock=connection.clock))
