@@ -31,7 +31,7 @@ from typing import Annotated, Concatenate, Generic, ParamSpec, Protocol, TypeAli
 from msgspec import Meta
 
 import connserver.admin
-from connserver.admin.client import Admin
+from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.polling import REPORT_DELAY_S
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.status import GetStatus
@@ -218,8 +218,10 @@ def _with_known_causes(admin: Admin) -> Iterator[None]:
     except ClusterError as error:
         has_waited = admin.clock.monotonic() - started >= REPORT_DELAY_S
         if has_waited and type(error) in (ClusterError, Retryable, OutcomeUnknown):
-            with suppress(ClusterError):  # the cluster may be unable to say
-                alerts = admin.call(GetStatus(), timeout_s=ALERTS_TIMEOUT_S).alerts
+            with suppress(ClusterError, ValueError):  # the cluster may be unable to say, and gets one attempt
+                request = GetStatus()
+                send = super(RetryingAdmin, admin).send if isinstance(admin, RetryingAdmin) else admin.send
+                alerts = request.parse_result(send(request.command.name, {}, ALERTS_TIMEOUT_S)).alerts
                 texts = {alert.name: alert.text for alert in alerts if alert.severity == "critical"}
                 causes = [f"The cluster reports: {text}" for text in texts.values() if text not in str(error)]
                 error.args = ("\n".join([str(error), *causes]),)
