@@ -286,6 +286,7 @@ class PluginOutput:
         """The new version's lines, held back until its reload has been reported."""
         self._slow_ms: dict[str, float] = {}
         """The duration that was last shown for each slow handler of this version."""
+        self._maps: dict[str, str] = {}
         self._revision = 0
         """The last plugin set revision seen. Every replica logs the switch, but only the first counts."""
 
@@ -348,7 +349,9 @@ class PluginOutput:
                 self._notes.clear()
                 self._slow_ms.clear()
             note = parse_note(fields, self._sources)
-            if note is not None and fields.get("event") == "method.slow":
+            if fields.get("event") == "map.summary":
+                self._show_map(str(fields["text"]))
+            elif note is not None and fields.get("event") == "method.slow":
                 self._show_slow(note, fields["method"], float(fields["milliseconds"]))
             elif note is not None:
                 self._notes.add(note)
@@ -357,6 +360,13 @@ class PluginOutput:
         self._notes.publish()
         if self._timer is None:
             self._show_summaries()
+
+    def _show_map(self, summary: str) -> None:
+        """Show a map's summary when it changes. Every worker logs it at every load."""
+        name = summary.partition(":")[0]
+        if self._maps.get(name) != summary:
+            self._maps[name] = summary
+            self._show(Note("info", summary), 1)
 
     def _show_slow(self, note: Note, method: str, milliseconds: float) -> None:
         """Show a slow handler once, and again when it takes twice as long.

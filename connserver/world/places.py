@@ -17,6 +17,8 @@ from connserver.world.context import running
 from connserver.world.declarations import START, WorldDeclaration, describe_bad_instance, is_instance_name
 from connserver.world.maps import CHUNK_TILES, MapObject, TileMap
 from connserver.world.maps.area_keys import AreaKeys
+from connserver.world.maps.names import spelled_as
+from connserver.world.maps.objects import mark_of
 
 Point: TypeAlias = tuple[float, float]
 
@@ -120,11 +122,14 @@ def start_objects(tiles: TileMap) -> list[MapObject]:
 def _objects_named(tiles: TileMap, name: str | None) -> list[MapObject]:
     by_name = _destinations.get(tiles.area_keys)
     if by_name is None:
-        by_name = {None: [shape for shape in tiles.objects if shape.type == START]}
+        by_name = {None: [shape for shape in tiles.objects if mark_of(shape) == START]}
         for shape in tiles.objects:
             by_name.setdefault(shape.name, []).append(shape)
         _destinations[tiles.area_keys] = by_name
-    return by_name.get(name, [])
+    if name in by_name:
+        return by_name[name]
+    spelling = spelled_as(name, filter(None, by_name))
+    return by_name[spelling] if spelling else []
 
 
 def area_ids(tiles: TileMap, x: float, y: float) -> str:

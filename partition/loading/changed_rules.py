@@ -26,6 +26,7 @@ from connserver.plugin.source_lines import SourceLine, source_of, source_of_attr
 from connserver.protocol.annotations import Primitive, has_constraints, read_annotation
 from connserver.protocol.introspection import parameters_of
 from partition.declared.plugin_table import PluginTable
+from partition.features.worlds.map_review import find_new_meanings
 from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import Method, is_server_code
 from partition.loading.callers import CALLER, client_entry_points
@@ -284,6 +285,14 @@ def _scattered_queries(plugin: Plugin, table: PluginTable) -> Findings:
                     yield SourceLine(file=file, line=node.lineno), f"{change}; use ctx.objects.search"
 
 
+def _map_spellings(plugin: Plugin, table: PluginTable) -> Findings:
+    for world in table.worlds.values():
+        if any(declared.cls is world.avatar.cls for declared in plugin.kinds):
+            for name, tiles in world.declared.named_maps.items():
+                for change in find_new_meanings(world, tiles):
+                    yield world.declared.source, f"map {name}: {change}"
+
+
 def _nodes(plugin: Plugin) -> Iterator[tuple[str, ast.AST]]:
     """Yield the syntax of the modules that a plugin has imported, each node with its file."""
     if plugin.package is not None:
@@ -304,5 +313,6 @@ CHANGES: Final = (
     Change(FeatureLevel.SAFE_RULES, _context_names, was_optional=False),
     Change(FeatureLevel.SAFE_RULES, _leave_handlers, was_optional=False),
     Change(FeatureLevel.SAFE_RULES, _reused_names, was_optional=False),
+    Change(FeatureLevel.SAFE_RULES, _map_spellings, was_optional=False),
     Change(FeatureLevel.SAFE_RULES, _scattered_queries, was_optional=False),
 )

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, NotRequired, TypedDict
 
 from connserver.errors import PluginWarning
 from connserver.world.maps.chunks import (
@@ -30,6 +30,8 @@ MAX_MAP_TILES: Final = 4096
 """The largest width and height of a map."""
 MAX_OBJECTS: Final = 100_000
 MAX_FILE_BYTES: Final = 32 << 20
+
+Solidity = Mapping[str, bool | Literal["shapes"]]
 
 
 class MapError(ValueError):
@@ -80,6 +82,28 @@ class MapDescription(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
+class Survey:
+    """How a Tiled map was read. Only its world can tell what got lost, because it knows the kinds."""
+
+    solid: Solidity | None = None
+    """The option of `TileMap.load`."""
+    is_stated: bool = False
+    """Whether the author has passed `solid` or `collision`."""
+    solid_by_layer: Mapping[str, int] = field(default_factory=dict)
+    solid_objects: Collection[MapObject] = ()
+    buried: Sequence[MapObject] = ()
+    """The areas without a free tile."""
+    lost_walls: Solidity = field(default_factory=dict)
+    """What `solid` would need to make everything solid that looks like a wall."""
+    pictures: Sequence[str] = ()
+    """The layers of walls of which only the author knows whether they block."""
+    tile_classes: Collection[str] = ()
+    properties: Collection[str] = ()
+    """Those of layers and tiles."""
+    problems: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Contents:
     """The data of a map. `solid` and `opaque` have one byte per tile, 0 or 1, row by row."""
 
@@ -105,6 +129,7 @@ class Contents:
     """Set for a 3D map, whose objects are in scene units rather than tiles."""
     floors: Floors | None = None
     """Set if it has floors above each other. `solid` and `opaque` then describe the lowest."""
+    survey: Survey | None = None
 
     def cut(self, key: ChunkKey) -> ChunkTiles:
         """Return a chunk of a map that is not generated."""

@@ -64,6 +64,11 @@ class MapObject:
         return self.shape == "rectangle"
 
 
+def mark_of(item: MapObject) -> str:
+    """Return what makes an object a start or spawn point: its class, or else its name, in lower case."""
+    return (item.type or item.name).lower()
+
+
 def is_area(item: MapObject) -> bool:
     """Whether the object can contain a point."""
     return item.shape not in ("point", "polyline") and item.width > 0 and item.height > 0

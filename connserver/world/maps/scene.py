@@ -8,6 +8,7 @@ from math import isfinite
 from types import MappingProxyType
 from typing import Final
 
+from connserver.world.maps.names import CaselessDict
 from connserver.world.maps.objects import Properties, Property
 
 ScenePoint = tuple[float, float, float]
@@ -66,7 +67,7 @@ class Marker:
         self.at = at
         self.size = size
         self.name = name
-        self.properties: Properties = MappingProxyType(properties)
+        self.properties: Properties = MappingProxyType(CaselessDict(properties))
 
 
 def are_numbers(values: object, count: int) -> bool:

@@ -16,9 +16,10 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import pack_route
 from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
-from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, check_size
+from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, Solidity, check_size
 from connserver.world.maps.extra import import_libraries
 from connserver.world.maps.grid import WAY_OUT_TILES, Grid
+from connserver.world.maps.names import CaselessDict, spelled_as
 from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject, Point, Properties
 from connserver.world.maps.rays import cast_ray
@@ -71,7 +72,7 @@ class TileMap:
         self.tile_size: Final = contents.tile_size
         self.origin: Final = contents.origin
         self.objects: Final[Sequence[MapObject]] = tuple(contents.objects)
-        self.properties: Final[Properties] = MappingProxyType(contents.properties)
+        self.properties: Final[Properties] = MappingProxyType(CaselessDict(contents.properties))
         self.area_keys: Final = AreaKeys(self.objects)
         if contents.generate is None:
             self._solid = Grid(self.width, self.height, contents.solid)
@@ -88,6 +89,7 @@ class TileMap:
         cls,
         path: str | os.PathLike[str],
         *,
+        solid: Solidity | None = None,
         collision: str | Sequence[str] | None = None,
         markers: Sequence[Marker] = (),
         resolution: int = 2,
@@ -98,8 +100,8 @@ class TileMap:
     ) -> Self:
         """Read a map of the Tiled editor, or a navigation mesh. Raises `MapError` if it is invalid.
 
-        `collision` names the layers whose tiles and objects are solid. It replaces the
-        [default rules](maps.md#collision) for what is solid.
+        `solid` adds to the [default rules](maps.md#collision) for what is solid, by layer, class, name or
+        property, as in `{"Trees": True}`. `collision` instead replaces them with a list of solid layers.
 
         The other options are for a [navigation mesh](../3d.md), in a `.tres`, `.tscn` or `.obj` file:
 
@@ -117,12 +119,12 @@ class TileMap:
 
         options = MeshOptions(markers, resolution, origin, heights, mirror_x, eye_height)
         if Path(path).suffix.lower() in MESH_SUFFIXES:
-            if collision is not None:
-                raise MapError(f"{path}: a navigation mesh has no layers to choose from; omit `collision`")
+            if collision is not None or solid is not None:
+                raise MapError(f"{path}: a navigation mesh has no layers; omit `collision` and `solid`")
             return cast(Self, in_units(cls(read_navmesh(Path(path), options))))
         if options != MeshOptions():
-            raise MapError(f"{path}: only a .tres, .tscn or .obj file takes options other than `collision`")
-        return cls(read_tiled(Path(path), [collision] if isinstance(collision, str) else collision))
+            raise MapError(f"{path}: only a .tres, .tscn or .obj file takes the options of a navigation mesh")
+        return cls(read_tiled(Path(path), [collision] if isinstance(collision, str) else collision, solid))
 
     @classmethod
     def from_text(
@@ -239,6 +241,8 @@ class TileMap:
             return self.layers.index(layer)
         if type(layer) is int and 0 <= layer < len(self.layers):
             return layer
+        if isinstance(layer, str) and (spelling := spelled_as(layer, self.layers)):
+            return self.layers.index(spelling)
         known = f"its layers are {', '.join(self.layers)}" if self.layers else "use a map with tile layers"
         raise ValueError(f"the map has no layer {layer!r:.80}; {known}")
 

@@ -10,6 +10,7 @@ from connserver.world.declarations import WorldDeclaration
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.maps import MapError
 from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, Spawn
+from connserver.world.maps.objects import mark_of
 from connserver.world.maps.problems import Problems
 from partition.declared.world_table import EntityKind, SpawnPoint, WorldKind
 from partition.objects.schema.kinds import MISFIT_ERRORS, REQUIRED, Kind
@@ -19,23 +20,25 @@ def read_spawn_points(
     world: WorldDeclaration, kinds: Sequence[EntityKind], *, is_running: bool
 ) -> dict[str, tuple[SpawnPoint, ...]]:
     """Return each map's spawn points from left to right. Raises PluginLoadError."""
-    by_name = _by_any_name(kinds)
+    by_name = kinds_by_mark(kinds)
     problems = Problems()
 
     def read(map_name: str) -> Iterator[SpawnPoint]:
         tiles = world.maps[map_name]
         counts = Counter[str]()
-        for shape in (shape for shape in tiles.objects if shape.type in by_name):
-            kind = by_name[shape.type]
+        for shape in (shape for shape in tiles.objects if mark_of(shape) in by_name):
+            kind = by_name[mark_of(shape)]
             x, y = shape.center
-            label = f"map {map_name} at ({x:g}, {y:g}), object {shape.id} ({shape.type})"
+            label = f"map {map_name} at ({x:g}, {y:g}), object {shape.id} ({shape.type or shape.name})"
             is_buried = tiles.floor_at(shape.center).nearest_free(x, y) is None
             if not (0 <= x < tiles.width and 0 <= y < tiles.height):
                 problems.add(f"{label}: it is outside the map; move it")
             elif is_buried and not is_running:
                 # A stored map must load even if an upgrade makes more of it solid.
                 problems.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
-            offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
+            offered: dict[str, Any] = {"name": shape.name} if shape.name else {}
+            for key, value in shape.properties.items():
+                offered[field_for(key, kind.kind)] = value
             fields = _fields(offered, kind.kind, label, problems)
             yield SpawnPoint(
                 _name(kind.kind.name, x, y, counts), x, y, kind, fields, is_buried, shape.elevation
@@ -47,9 +50,16 @@ def read_spawn_points(
     return points
 
 
+def field_for(key: str, kind: Kind) -> str:
+    """Return the name of the field that a property sets, or else its own."""
+    if key in kind.fields:
+        return key
+    return next((name for name in kind.fields if name.lower() == key.lower()), key)
+
+
 def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> list[Spawn]:
     """Return the spawn points of a new chunk as they are stored. Raises MapError unless they fit."""
-    kinds = _by_any_name(world.kinds)
+    kinds = kinds_by_mark(world.kinds)
     problems = Problems()
     for name, _, _, fields in spawns:
         label = f"chunk.spawn({name!r:.80})"
@@ -90,7 +100,7 @@ def _spawnable(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
     return {kind.kind.name: kind for kind in kinds if not (kind.is_avatar or kind.flight)}
 
 
-def _by_any_name(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
+def kinds_by_mark(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
     """A map that still has the stored name of a renamed kind keeps its spawn points and their entities."""
     stored = _spawnable(kinds)
     return stored | {kind.declared.name: kind for kind in stored.values()}

@@ -295,13 +295,13 @@ class _Builder:
 
     def _find_entrances(self, tiles: Indexes, heights: Floats) -> list[int]:
         """Return the index of the nearest of some sorted tiles for each start or arrival marker."""
-        if not any(marker.type == "start" for marker in self._markers):
+        if not any(marker.type.lower() == "start" for marker in self._markers):
             within = " within `heights`" if self._options.heights else ""
             raise MapError(f'it has no start point{within}; pass markers=[Marker("start", (x, y, z))]')
         nearest = []
         resolution = self._options.resolution
         for marker in self._markers:
-            if marker.type not in ENTRANCES:
+            if marker.type.lower() not in ENTRANCES:
                 continue
             x, y, z = marker.at
             # Only the rows near the marker can be within reach, and they are one slice of the sorted tiles.

@@ -1,22 +1,25 @@
 """Decides which tiles are solid and opaque, from a map's tile layers and objects.
 
 A `solid` or `opaque` flag of None is not set, and the next rule decides. A *gid* is Tiled's global tile ID:
-ID_MASK selects the tile, and the other bits flip it.
+ID_MASK selects the tile, and the other bits flip it. The *labels* of a layer, tile or object are the names
+by which the argument `solid` can refer to it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 from math import ceil, floor
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
+from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.chunks import OPAQUE, SOLID, TileFlags
-from connserver.world.maps.contents import MapError
-from connserver.world.maps.objects import MapObject, Point, Properties, row_crossings
+from connserver.world.maps.contents import MapError, Solidity
+from connserver.world.maps.names import suggests
+from connserver.world.maps.objects import MapObject, Point, Properties, is_area, row_crossings
 from connserver.world.maps.tiled.pictures import Picture
 from connserver.world.maps.tiled.references import ID_MASK, Tilesets
 from connserver.world.maps.tiled.schema import Object, Tile
@@ -29,6 +32,7 @@ MAX_DRAWING_STEPS: Final = 5_000_000
 CELLS_PER_STEP: Final = 100
 INSET: Final = 1e-6
 """In tiles. A shape is shrunk by this much, so that it does not block a tile that it only touches."""
+RING: Final = ((-1, 0), (-1, 1), (0, 1), (1, 1), (1, 0), (1, -1), (0, -1), (-1, -1))
 
 Cells = NDArray[np.intp]
 """An array of (row, column)."""
@@ -41,6 +45,12 @@ def flag(properties: Properties, *names: str) -> bool | None:
             if key.lower() == name:
                 return str(value).lower() not in ("false", "0", "0.0", "no")
     return None
+
+
+def labels_of(properties: Properties, *names: str) -> list[str]:
+    """Return the names that are not empty, and those of the properties that are true or have no value."""
+    flags = [key for key, value in properties.items() if str(value).lower() in ("true", "yes", "1", "")]
+    return [label for label in (*names, *flags) if label]
 
 
 def first_set(*flags: bool | None) -> bool | None:
@@ -60,13 +70,28 @@ def _blocks(
 
 
 class Collision:
-    """Collects the solid and opaque tiles. Without `use_properties`, only a layer makes something solid."""
+    """Collects the solid and opaque tiles, layer by layer.
+
+    `stated` has lower-case keys. Without `use_properties`, only a layer makes something solid.
+    """
 
     def __init__(
-        self, width: int, height: int, tile_size: tuple[int, int], tilesets: Tilesets, *, use_properties: bool
+        self,
+        size: tuple[int, int],
+        tile_size: tuple[int, int],
+        tilesets: Tilesets,
+        stated: Solidity,
+        *,
+        use_properties: bool,
     ) -> None:
-        self.solid: Final = np.zeros((height, width), np.bool_)
-        self.opaque: Final = np.zeros((height, width), np.bool_)
+        self.solid: Final = np.zeros(size[::-1], np.bool_)
+        self.opaque: Final = np.zeros_like(self.solid)
+        self.solid_objects: Final[dict[MapObject, list[MapObject]]] = {}
+        """Each with its shapes as they are drawn."""
+        self.hitboxes: Final[list[str]] = []
+        """The classes or names that keep the collision shapes of tile objects from being solid."""
+        self._layer = np.zeros_like(self.solid)
+        self._stated = stated
         self._use_properties = use_properties
         self._steps = 0
         self._tile_size = tile_size
@@ -85,14 +110,24 @@ class Collision:
         self._footprints: dict[tuple[int, Point], Cells] = {}
         # For each tile that its tileset describes: (solid, opaque, whether it has collision shapes).
         self._tiles = {
-            gid: (*self._flags(tile.values()), bool(tile.objectgroup and tile.objectgroup.objects))
+            gid: (
+                *self._flags(tile.values(), tile.class_name or tile.type),
+                bool(tile.objectgroup and tile.objectgroup.objects),
+            )
             for gid, tile in tilesets.tiles.items()
         }
 
-    def _flags(self, properties: Properties) -> tuple[bool | None, bool | None]:
-        return flag(properties, *SOLID_PROPERTIES) if self._use_properties else None, flag(
-            properties, "opaque"
-        )
+    def _flags(self, properties: Properties, *names: str) -> tuple[bool | None, bool | None]:
+        solid = flag(properties, *SOLID_PROPERTIES) if self._use_properties else None
+        is_stated = any(self._stated.get(label.lower()) is True for label in labels_of(properties, *names))
+        return first_set(solid, is_stated or None), flag(properties, "opaque")
+
+    def end_layer(self) -> int:
+        """Return how many tiles were made solid since the last call, whether or not they were before."""
+        count = int(np.count_nonzero(self._layer))
+        np.logical_or(self.solid, self._layer, out=self.solid)
+        self._layer.fill(False)
+        return count
 
     @property
     def special_ids(self) -> list[int]:
@@ -111,11 +146,8 @@ class Collision:
 
     def add_tiles(
         self, gids: NDArray[np.uint32], offset: Point, solid: bool | None, opaque: bool | None
-    ) -> bool:
-        """Add a tile layer with its own flags, and return whether any of it is solid.
-
-        `offset` is in pixels.
-        """
+    ) -> None:
+        """Add a tile layer with its own flags. `offset` is in pixels."""
         default = _blocks(solid, opaque)
         # The tiles that differ from the layer's default: first in being solid, then in being opaque.
         exceptions: tuple[list[int], list[int]] = [], []
@@ -123,14 +155,12 @@ class Collision:
             for index, value in enumerate(_blocks(solid, opaque, tile)):
                 if value != default[index]:
                     exceptions[index].append(gid)
-        has_solid = False
-        for mask, is_default, listed in zip((self.solid, self.opaque), default, exceptions, strict=True):
+        for mask, is_default, listed in zip((self._layer, self.opaque), default, exceptions, strict=True):
             if is_default or listed:
                 for top in range(0, len(gids), 256):  # in bands, to keep temporary arrays small
                     band = gids[top : top + 256]
                     ids = band & ID_MASK
                     blocking = (ids != 0) & np.isin(ids, listed, invert=is_default)
-                    has_solid |= mask is self.solid and bool(blocking.any())
                     for first, end in self._off_grid:
                         if (stamped := blocking & (ids >= first) & (ids < end)).any():
                             self._stamp(
@@ -138,7 +168,6 @@ class Collision:
                             )
                             blocking &= ~stamped
                     mask[top : top + 256] |= blocking
-        return has_solid
 
     def _stamp(self, mask: NDArray[np.bool_], cells: Cells, gids: NDArray[np.uint32], offset: Point) -> None:
         """Mark the footprint of the tile in each of these cells."""
@@ -184,21 +213,22 @@ class Collision:
         offset: Point,
         solid: bool | None,
         opaque: bool | None,
-    ) -> bool:
-        """Add an object that was converted from `source`, and return whether it is solid.
-
-        Its properties override the flags of its layer.
-        """
-        own_solid, own_opaque = self._flags(item.properties)
+    ) -> None:
+        """Add an object that was converted from `source`. Its properties override the flags of its layer."""
+        own_solid, own_opaque = self._flags(item.properties, item.type, item.name)
         solid = solid is not False and first_set(own_solid, solid)
         picture = Picture(*tilesets.find(source.gid), source.gid, self._tile_size) if source.gid else None
-        # With a class or a name it is a spawn point or an area, and its shapes are a hitbox and not a wall.
-        use_shapes = solid is None and not (item.type or item.name) and bool(picture and picture.shapes())
+        label = item.type or item.name
+        is_stated = bool(self._stated.get(label.lower()))
+        use_shapes = bool((solid is None or (solid and is_stated)) and picture and picture.shapes())
+        if use_shapes and label and not is_stated:
+            use_shapes = False  # it may be a spawn point or an area, whose shapes are a hitbox and not a wall
+            self.hitboxes.append(label)
         solid = solid or use_shapes
         opaque = first_set(own_opaque, opaque, solid)
-        masks = [mask for mask, is_set in ((self.solid, solid), (self.opaque, opaque)) if is_set]
+        masks = [mask for mask, is_set in ((self._layer, solid), (self.opaque, opaque)) if is_set]
         if not masks or item.shape == "point":
-            return False
+            return
         parts = [item]
         if picture is not None:
             box = tile_box(source, picture.tileset, picture.tile)
@@ -207,7 +237,44 @@ class Collision:
             for rows, columns in self._cover(part):
                 for mask in masks:
                     mask[rows, columns] = True
-        return solid
+        if solid:
+            self.solid_objects[item] = parts
+
+    def is_blocked(self, item: MapObject) -> bool:
+        """Whether an object is solid, or has no free tile within its bounding box."""
+        rows = _tiles(floor(item.y), ceil(item.y + item.height), 0, self.solid.shape[0])
+        columns = _tiles(floor(item.x), ceil(item.x + item.width), 0, self.solid.shape[1])
+        return item in self.solid_objects or bool(self.solid[rows, columns].all())
+
+    def uncover(self, objects: Sequence[MapObject], painted: NDArray[np.bool_]) -> list[MapObject]:
+        """Free a tile of each area that only rounding has buried, and return the other buried areas.
+
+        `painted` has the tiles that tile layers make solid.
+        """
+        height, width = self.solid.shape
+        walls = AreaIndex([part for parts in self.solid_objects.values() for part in parts], width, height)
+        buried = []
+        for area in objects:
+            is_marked = area.type or area.name or suggests("door", area.layer)
+            if not (is_marked and is_area(area) and area not in self.solid_objects and self.is_blocked(area)):
+                continue
+            for u, v in product((0.5, 0.05, 0.95), repeat=2):
+                x, y = area.x + u * area.width, area.y + v * area.height
+                cell = floor(y), floor(x)
+                is_inside = 0 <= x < width and 0 <= y < height
+                if is_inside and not painted[cell] and not walls.at(x, y) and self._is_notch(*cell):
+                    self.solid[cell] = self.opaque[cell] = False
+                    break
+            else:
+                buried.append(area)
+        return buried
+
+    def _is_notch(self, row: int, column: int) -> bool:
+        """Whether a tile has free neighbors on just one side, so that freeing it opens no way through."""
+        height, width = self.solid.shape
+        around = [(row + dy, column + dx) for dy, dx in RING]
+        free = [0 <= y < height and 0 <= x < width and not self.solid[y, x] for y, x in around]
+        return any(free[::2]) and sum(a != b for a, b in pairwise([*free, free[0]])) == 2
 
     def _place(self, outlines: list[Outline], source: Object, offset: Point) -> list[MapObject]:
         self._spend(sum(len(outline.points) for outline in outlines))

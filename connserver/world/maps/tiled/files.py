@@ -15,6 +15,8 @@ from connserver.world.maps.tiled.schema import Map, Template, Tileset
 from connserver.world.maps.tiled.tmx import parse_xml, translate
 
 RESAVE: Final = "open it in a current version of Tiled and save it again"
+TILED_SUFFIXES: Final = (".tmx", ".tmj", ".json", ".xml")
+FORMATS: Final = "use a Tiled map (.tmx, .tmj or .json) or a navigation mesh (.tres, .tscn or .obj)"
 
 
 def read_file[Record: (Map, Tileset, Template)](path: Path, kind: type[Record]) -> Record:
@@ -41,12 +43,17 @@ def read_file[Record: (Map, Tileset, Template)](path: Path, kind: type[Record]) 
             document = msgspec.json.decode(text, type=dict[str, object])
             modernize(document)
             actual = str(document.get("type", name))
+            if kind is Map and actual == name and not document.keys() & {"orientation", "tilewidth"}:
+                raise MapError(f"this {path.suffix} file has another format than Tiled's; {FORMATS}")
         if actual != name:
-            raise MapError(f"it contains a {actual[:40]!r} instead of a {name}; give the {name}'s file")
+            advice = FORMATS if kind is Map else f"give the {name}'s file"
+            raise MapError(f"it contains a {actual[:40]!r} instead of a {name}; {advice}")
         return msgspec.convert(document, kind, strict=False)
     except MapError:
         raise
     except OSError as error:
         raise MapError(f"it cannot be read ({error.strerror}); check its permissions") from None
     except (ValueError, LookupError, ExpatError, RecursionError) as error:
+        if kind is Map and path.suffix.lower() not in TILED_SUFFIXES:
+            raise MapError(f"the format {path.suffix or path.name} is not supported; {FORMATS}") from None
         raise MapError(f"it is not a valid Tiled {name} ({str(error)[:200]}); {RESAVE}") from None

@@ -67,7 +67,7 @@ class Picture:
     def shapes(self) -> list[Outline]:
         """Return the collision shapes within the image, except points."""
         if self.tile.image and not self.tile.imageheight:
-            return []  # they cannot be placed, which the reader warns about
+            return []  # they cannot be placed, which the reader reports
         objects = self.tile.objectgroup.objects if self.tile.objectgroup else []
         outlines = (outline_of(each, each.width or 0, each.height or 0).placed_as(each) for each in objects)
         return [outline for outline in outlines if outline.shape != "point"]

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
-import warnings
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from math import remainder
 from pathlib import Path
@@ -19,9 +18,11 @@ from connserver.world.maps.contents import (
     MAX_OBJECTS,
     Contents,
     MapError,
-    MapWarning,
+    Solidity,
+    Survey,
     check_size,
 )
+from connserver.world.maps.names import suggests
 from connserver.world.maps.objects import Point
 from connserver.world.maps.problems import Problems
 from connserver.world.maps.tiled.collision import (
@@ -30,7 +31,9 @@ from connserver.world.maps.tiled.collision import (
     Collision,
     first_set,
     flag,
+    labels_of,
 )
+from connserver.world.maps.tiled.doubts import find_lost_walls, find_pictures
 from connserver.world.maps.tiled.files import RESAVE, read_file
 from connserver.world.maps.tiled.references import ID_MASK, Templates, Tilesets
 from connserver.world.maps.tiled.schema import Block, Layer, Map
@@ -40,9 +43,6 @@ from connserver.world.maps.tiled.tile_data import decode_tiles
 MAX_LAYERS: Final = 256
 MAX_LAYER_TILES: Final = 4 * MAX_MAP_TILES**2
 """The tiles of all layers together."""
-
-_suggests_collision: Final = re.compile(r"(?<!no.)(?<!no[nt].)(?<!no)colli[sd]", re.IGNORECASE).search
-_suggests_walls: Final = re.compile(r"wall|solid|block|obstacle|barrier|impass", re.IGNORECASE).search
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,31 +54,31 @@ class PlacedLayer:
     visible: bool = True
     solid: bool | None = None
     opaque: bool | None = None
+    labels: tuple[str, ...] = ()
 
 
-def read_tiled(path: Path, collision: Sequence[str] | None) -> Contents:
-    """Read a map. `collision` names its solid layers, or is None for the default rules."""
+def read_tiled(path: Path, collision: Sequence[str] | None, solid: Solidity | None) -> Contents:
+    """Read a map. See `TileMap.load` for the options."""
     problems = Problems()
     with problems.caught():
-        contents, doubts = _build(read_file(path, Map), path.parent, collision, problems)
+        contents = _build(read_file(path, Map), path.parent, collision, solid, problems)
     if problems:
         raise MapError(f"{path}: {problems}")
-    for doubt in doubts:
-        warnings.warn(f"{path}: {doubt}", MapWarning, stacklevel=3)
     return contents
 
 
 def _build(
-    source: Map, folder: Path, solid_names: Sequence[str] | None, problems: Problems
-) -> tuple[Contents, list[str]]:
-    """Return the map and its warnings. Raises `MapError` only for a problem that stops the reading."""
+    source: Map, folder: Path, solid_names: Sequence[str] | None, solid: Solidity | None, problems: Problems
+) -> Contents:
+    """Return the map. Raises `MapError` only for a problem that stops the reading."""
     if source.orientation != "orthogonal":
         problems.add(
             f"the map is {source.orientation[:40]}, and only orthogonal maps are supported; "
             "in Tiled's map properties, set the orientation to Orthogonal"
         )
-    placed = list(_place(source.layers, PlacedLayer(Layer()), solid_names))
-    _check_names(placed, solid_names or (), problems)
+    stated = {} if solid is None else _checked(solid, solid_names)
+    placed = list(_place(source.layers, PlacedLayer(Layer()), solid_names, stated))
+    _check_names("collision", solid_names or (), [layer.source.name for layer in placed], problems)
     tilesets = Tilesets(source.tilesets, folder, problems)
     tile_size = (source.tilewidth, source.tileheight)
     tile_layers = [(layer, _blocks(source, layer)) for layer in placed if layer.source.type == "tilelayer"]
@@ -90,9 +90,9 @@ def _build(
     _check_count("tiles in all layers", max(len(tile_layers) * width * height, stored_tiles), MAX_LAYER_TILES)
     _check_count("objects", sum(len(layer.source.objects) for layer in placed), MAX_OBJECTS)
 
-    collision = Collision(width, height, tile_size, tilesets, use_properties=solid_names is None)
-    visible = []
-    is_solid: dict[int, bool] = {}  # by the id() of each layer that is not empty
+    collision = Collision((width, height), tile_size, tilesets, stated, use_properties=solid_names is None)
+    painted = []
+    solid_by_layer = Counter[str]()
     for layer, layer_blocks in tile_layers:
         gids = np.zeros((height, width), np.uint32)
         with problems.caught():
@@ -100,23 +100,59 @@ def _build(
                 _paste(gids, decode_tiles(layer.source, block), block.x - left, block.y - top)
         if gids.any():
             offset = remainder(layer.offset[0], tile_size[0]), remainder(layer.offset[1], tile_size[1])
-            is_solid[id(layer.source)] = collision.add_tiles(gids, offset, layer.solid, layer.opaque)
-        if layer.visible:
-            visible.append(layers.Layer(layer.source.name, gids))
+            collision.add_tiles(gids, offset, layer.solid, layer.opaque)
+            solid_by_layer[layer.source.name] += collision.end_layer()
+        painted.append((layers.Layer(layer.source.name, gids), layer))
+    solid_tiles = collision.solid.copy()
     templates = Templates(folder, tilesets, problems)
-    objects = []
-    for layer in placed:
+    drawn = []
+    for layer in (layer for layer in placed if layer.source.objects):
         offset = layer.offset[0] - left * tile_size[0], layer.offset[1] - top * tile_size[1]
+        items = []
         for instance in map(templates.apply, layer.source.objects):
-            objects.append(convert_object(*instance, layer.source.name, offset, tile_size))
-            is_blocking = collision.add_object(objects[-1], *instance, offset, layer.solid, layer.opaque)
-            is_solid[id(layer.source)] = is_blocking or is_solid.get(id(layer.source), False)
-    contents = Contents(
+            items.append(convert_object(*instance, layer.source.name, offset, tile_size))
+            collision.add_object(items[-1], *instance, offset, layer.solid, layer.opaque)
+        solid_by_layer[layer.source.name] += collision.end_layer()
+        drawn.append((items, layer))
+    objects = [item for items, _ in drawn for item in items]
+    buried = collision.uncover(objects, solid_tiles)
+
+    tile_classes = {tile.class_name or tile.type for tile in tilesets.tiles.values()} - {""}
+    elements = (*(layer.source for layer in placed), *tilesets.tiles.values())
+    properties = {key for element in elements for key in element.values()}
+    labels = [label for item in objects for label in (item.type, item.name, *item.properties)]
+    labels = [*(layer.source.name for layer in placed), *sorted({*tile_classes, *properties, *labels} - {""})]
+    _check_names("solid", solid or (), labels, problems)
+    lost = find_lost_walls(
+        collision,
+        tilesets,
+        [(tiles, layer.labels) for tiles, layer in painted if layer.solid is None],
+        [(items, layer.labels) for items, layer in drawn if layer.solid is None],
+    )
+    pictures = find_pictures(lost, solid_by_layer) if solid_names is None else []
+    walls: Solidity = {
+        **{label: "shapes" for label in collision.hitboxes if not suggests("door", label)},
+        **{label: True for label in lost if label not in pictures},
+    }
+    flagged = [layer.source.name for layer in placed if flag(layer.source.values(), *SOLID_PROPERTIES)]
+    survey = Survey(
+        solid=solid,
+        is_stated=solid is not None or solid_names is not None,
+        pictures=[name for name in pictures if name.lower() not in stated and name not in flagged],
+        solid_by_layer=solid_by_layer,
+        solid_objects=set(collision.solid_objects),
+        buried=buried,
+        lost_walls={label: value for label, value in walls.items() if label.lower() not in stated},
+        tile_classes=sorted(tile_classes),
+        properties=sorted(properties),
+        problems=list(_unplaced_shapes(tilesets)),
+    )
+    return Contents(
         width,
         height,
         solid=collision.solid.tobytes(),
         opaque=collision.opaque.tobytes(),
-        layers=visible,
+        layers=[tiles for tiles, layer in painted if layer.visible],
         objects=objects,
         tile_size=tile_size,
         tilesets=tilesets.describe(),
@@ -125,32 +161,22 @@ def _build(
         special_ids=collision.special_ids,
         id_mask=ID_MASK,
         tile_flags=collision.rule([(layer.solid, layer.opaque) for layer, _ in tile_layers if layer.visible]),
+        survey=survey,
     )
-    return contents, [*_doubt_layers(placed, is_solid), *_doubt_tilesets(tilesets)]
 
 
-def _doubt_layers(placed: Sequence[PlacedLayer], is_solid: dict[int, bool]) -> Iterator[str]:
-    """Warn about layers and groups that block nothing although their names suggest it."""
-
-    def states(layer: Layer) -> set[bool | None]:
-        return {is_solid.get(id(layer))}.union(*map(states, layer.layers)) - {None}
-
-    has_solid_layer = any(is_solid.values())
-    names = []
-    for layer in placed:
-        name = layer.source.name
-        sounds_solid = _suggests_collision(name) or (_suggests_walls(name) and not has_solid_layer)
-        if sounds_solid and layer.solid is None and states(layer.source) == {False}:
-            names.append(name)
-    if names:
-        yield (
-            f"nothing is solid in {', '.join(map(repr, names))}, although the name suggests it; in Tiled, "
-            "give each such layer the property `solid`, true or false, or list all solid layers in "
-            f"TileMap.load(..., collision={names})"
-        )
+def _checked(solid: Solidity, solid_names: Sequence[str] | None) -> Solidity:
+    """Return the option `solid` with its keys in lower case."""
+    values = solid.values() if isinstance(solid, Mapping) else [None]
+    if solid_names is not None or not all(isinstance(each, bool) or each == "shapes" for each in values):
+        raise MapError('write `solid` as in solid={"Trees": True}, and omit `collision`')
+    stated = {label.lower(): value for label, value in solid.items()}
+    if any(stated[label.lower()] != value for label, value in solid.items()):
+        raise MapError("`solid` has names that differ only in letter case; remove one")
+    return stated
 
 
-def _doubt_tilesets(tilesets: Tilesets) -> Iterator[str]:
+def _unplaced_shapes(tilesets: Tilesets) -> Iterator[str]:
     for tileset in tilesets:
         if any(tile.image and tile.objectgroup and not tile.imageheight for tile in tileset.tiles):
             yield (
@@ -160,14 +186,17 @@ def _doubt_tilesets(tilesets: Tilesets) -> Iterator[str]:
 
 
 def _place(
-    members: Sequence[Layer], group: PlacedLayer, solid_names: Sequence[str] | None
+    members: Sequence[Layer], group: PlacedLayer, solid_names: Sequence[str] | None, stated: Solidity
 ) -> Iterator[PlacedLayer]:
     """Yield the layers and groups within a group, from the bottom one up."""
     for layer in members:
         properties = layer.values()
         name = layer.name.lower()
+        labels = labels_of(properties, layer.name)
         if solid_names is None:
-            solid = first_set(flag(properties, *SOLID_PROPERTIES), name in SOLID_LAYER_NAMES or group.solid)
+            is_wall = name in SOLID_LAYER_NAMES and name not in stated
+            is_stated = any(stated.get(label.lower()) is True for label in labels)
+            solid = first_set(flag(properties, *SOLID_PROPERTIES), is_wall or is_stated or group.solid)
         else:
             solid = bool(group.solid) or name in map(str.lower, solid_names)
         placed = PlacedLayer(
@@ -176,18 +205,16 @@ def _place(
             visible=group.visible and layer.visible,
             solid=solid,
             opaque=first_set(flag(properties, "opaque"), group.opaque),
+            labels=(*group.labels, *labels),
         )
         yield placed
-        yield from _place(layer.layers, placed, solid_names)
+        yield from _place(layer.layers, placed, solid_names, stated)
 
 
-def _check_names(placed: Sequence[PlacedLayer], solid_names: Sequence[str], problems: Problems) -> None:
-    names = [layer.source.name for layer in placed]
-    for name in solid_names:
+def _check_names(option: str, given: Iterable[str], names: Sequence[str], problems: Problems) -> None:
+    for name in given:
         if name.lower() not in map(str.lower, names):
-            problems.add(
-                f"collision names the layer {name!r}, which does not exist; choose from {names[:20]}"
-            )
+            problems.add(f"{option} names {name!r}, which does not exist; choose from {names[:20]}")
 
 
 def _check_count(what: str, count: int, limit: int) -> None:

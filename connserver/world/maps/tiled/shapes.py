@@ -7,6 +7,7 @@ from math import cos, pi, radians, sin
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from connserver.world.maps.names import CaselessDict
 from connserver.world.maps.objects import MapObject, Point, Shape
 from connserver.world.maps.tiled.references import Tilesets
 from connserver.world.maps.tiled.schema import Object, Tile, Tileset
@@ -73,7 +74,7 @@ def convert_object(
         name=source.name or "",
         type=source.class_name or source.type or tile.class_name or tile.type,
         layer=layer,
-        properties=MappingProxyType(tile.values() | source.values()),
+        properties=MappingProxyType(CaselessDict(tile.values() | source.values())),
     )
 
 

@@ -175,6 +175,21 @@ def test_pages_keep_the_last_notes() -> None:
     assert [note["text"] for note in json.loads(published[-1])][:1] == ["5"]
 
 
+def test_a_map_is_summarized_once_for_all_workers_until_it_changes(plugin: Path) -> None:
+    shown: list[str] = []
+    output = PluginOutput(
+        plugin.parent, sources(plugin), lambda note, times: shown.append(note.text), PageNotes([].append)
+    )
+    texts = ["map a: 1\n  more", "map b: 1", "map a: 1\n  more", "map b: 2"]
+    (plugin.parent / "w-n1-0.log").write_text("".join(written("map.summary", text=text) for text in texts))
+
+    async def flush() -> None:
+        output.flush()
+
+    asyncio.run(flush())
+    assert shown == ["map a: 1\n  more", "map b: 1", "map b: 2"]
+
+
 def test_a_slow_handler_is_shown_again_only_when_it_is_much_slower_or_reloaded(plugin: Path) -> None:
     shown: list[Note] = []
     output = PluginOutput(

@@ -345,23 +345,6 @@ def test_json_before_tiled_1_2(tmp_path: Path) -> None:
             load(tmp_path, tmj(tilesets=[{"tileproperties": malformed}]))
 
 
-@pytest.mark.parametrize(
-    ("body", "warning"),
-    [
-        (painted("rock-collisions"), "collision=['rock-collisions']"),
-        (painted("rock-collisions") + painted("walls"), "in 'rock-collisions'"),
-        (f'<group name="Obstacles">{placed("a")}</group>', "in 'Obstacles'"),
-        (painted("wall paintings") + painted("walls"), None),
-        (painted("no collision") + '<objectgroup name="colliders"/>', None),
-        ('<tileset><tile id="0"><image source="a"/><objectgroup/></tile></tileset>', "sizes of its images"),
-    ],
-)
-def test_warnings(tmp_path: Path, recwarn: pytest.WarningsRecorder, body: str, warning: str | None) -> None:
-    load(tmp_path, tmx(body, 4, 3))
-    messages = [str(each.message) for each in recwarn if each.category is not ResourceWarning]
-    assert [str(warning) in message for message in messages] == ([True] if warning else [])
-
-
 def test_all_problems_are_reported_together(tmp_path: Path) -> None:
     body = '<tileset source="a.tsx"/><tileset source="b.tsx"/>' + layer("c", "1") + layer("d", "x")
     body += '<objectgroup><object template="e.tx"/><object template="e.tx"/></objectgroup>'

@@ -124,19 +124,19 @@ def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*nothing is solid")
+@pytest.mark.filterwarnings("ignore:.*odd ground")
 def test_a_reload_and_a_check_report_the_warnings_of_maps(world: World, tmp_path: Path) -> None:
-    load = "\nfrom connserver.world import TileMap\nTileMap.load(__file__.replace('main.py', 'a.tmx'))\n"
+    load = """
+import warnings
+from connserver.world.maps import MapWarning
+warnings.warn(__file__.replace("main.py", "a.obj") + ": odd ground", MapWarning)
+"""
     folder = plugin_folder(tmp_path / "pets", "pets", pets(1))
     (folder / "main.py").write_text((folder / "main.py").read_text() + load)
-    (folder / "a.tmx").write_text(
-        '<map orientation="orthogonal" width="1" height="1" tilewidth="8" tileheight="8">'
-        '<layer name="colliders"><data>1</data></layer></map>'
-    )
     warnings = [each["text"] for each in world.change("reload", "pets", folder)["impacts"]]
     assert plugin_problem(world.config, warnings.append) is None
-    files = [text.partition(": nothing is solid")[0] for text in warnings]
-    assert files == [f"{folder}{os.sep}a.tmx", "plugin pets: a.tmx"]
+    files = [text.partition(": odd ground")[0] for text in warnings]
+    assert files == [f"{folder}{os.sep}a.obj", "plugin pets: a.obj"]
 
 
 def modules() -> int:
