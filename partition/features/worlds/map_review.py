@@ -28,13 +28,12 @@ def summarize_map(world: WorldKind, name: str, source: str) -> str:
     used = {"", START, "solid", "collides", "opaque", *kinds, *quoted}
     spawns = Counter(mark for mark in map(mark_of, tiles.objects) if mark in kinds)
     layers = [layer for layer, count in survey.solid_by_layer.items() if count or layer in tiles.layers]
-    classes, properties = set(survey.tile_classes), {*survey.properties, *tiles.properties}
+    classes = {item.type or item.name for item in tiles.objects if item not in survey.solid_objects}
+    properties = {*survey.properties, *tiles.properties}
     for item in tiles.objects:
         mark = mark_of(item)
         fields = [field.lower() for field in kinds[mark].kind.fields] if mark in kinds else []
         properties.update(key for key in item.properties if key.lower() not in fields)
-        if item not in survey.solid_objects:
-            classes.add(item.type or item.name)
         if mark and mark in used:
             layers.append(item.layer)
     counts = survey.solid_by_layer.items()
@@ -45,6 +44,7 @@ def summarize_map(world: WorldKind, name: str, source: str) -> str:
         "unreachable areas": sorted({item.type or item.name or item.layer for item in survey.buried}),
         "unused layers": [each for each, _ in counts if each not in layers and each.lower() not in used],
         "unused classes and names": sorted(each for each in classes if each.lower() not in used),
+        "unused tile classes": [each for each in survey.tile_classes if each.lower() not in used],
         "unused properties": sorted(each for each in properties if each.lower() not in used),
     }
     solid = "generated" if tiles.contents.generate else f"{tiles.contents.solid.count(1)} solid tiles"

@@ -79,7 +79,7 @@ def test_a_map_is_deployed_with_its_plugin(tmp_path: Path) -> None:
 
 
 def test_the_manual_is_right() -> None:
-    example, _ = python_blocks("maps.md")
+    example, *_ = python_blocks("maps.md")
     exec(example, {})
 
 

@@ -32,7 +32,7 @@ class Wolf(Entity):
 """
 TILESET = """<tileset firstgid="1" tilewidth="10" tileheight="10">
   <tile id="1"><objectgroup><object width="10" height="10"/></objectgroup></tile>
-  <tile id="2"><properties><property name="ge_collide" value="true"/></properties></tile>
+  <tile id="2" type="rock"><properties><property name="ge_collide" value="true"/></properties></tile>
 </tileset>"""
 
 
@@ -201,6 +201,7 @@ def test_the_summary(tmp_path: Path) -> None:
         "  unreachable areas: torch",
         "  unused layers: notes",
         f"  unused classes and names: {', '.join(f'n{number:02}' for number in range(20))} and 12 more",
+        "  unused tile classes: rock",
         "  unused properties: bait, ge_collide",
     ]
 

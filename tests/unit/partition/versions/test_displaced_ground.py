@@ -33,7 +33,7 @@ def infinite(folder: Path, *painted_columns: int) -> list[Plugin]:
         '<map orientation="orthogonal" width="2" height="2" tilewidth="16" tileheight="16" infinite="1">'
         f'<layer name="ground"><data encoding="csv">{chunks}</data></layer></map>'
     )
-    return game(TileMap.load(path))
+    return game(TileMap.load(path, solid={}))
 
 
 def house(folder: Path, *basements_at: int) -> list[Plugin]:

@@ -128,13 +128,18 @@ def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
 def test_a_reload_and_a_check_report_the_warnings_of_maps(world: World, tmp_path: Path) -> None:
     load = """
 import warnings
+from connserver.world import Avatar, TileMap, World
 from connserver.world.maps import MapWarning
+@World(plugin, "yard", TileMap.from_text("#.")).avatar("hero")
+class Hero(Avatar): ...
 warnings.warn(__file__.replace("main.py", "a.obj") + ": odd ground", MapWarning)
 """
     folder = plugin_folder(tmp_path / "pets", "pets", pets(1))
     (folder / "main.py").write_text((folder / "main.py").read_text() + load)
     warnings = [each["text"] for each in world.change("reload", "pets", folder)["impacts"]]
-    assert plugin_problem(world.config, warnings.append) is None
+    maps: list[str] = []
+    assert plugin_problem(world.config, warnings.append, on_map=maps.append) is None
+    assert maps == ["world yard, map main: 2 × 1, 1 solid tiles, start points: none (the middle)"]
     files = [text.partition(": odd ground")[0] for text in warnings]
     assert files == [f"{folder}{os.sep}a.obj", "plugin pets: a.obj"]
 
