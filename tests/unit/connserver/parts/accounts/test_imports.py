@@ -1,8 +1,12 @@
 """The recipe of docs/players.md imports accounts, whose players sign in with their old passwords."""
 
+from unittest.mock import Mock
+
 import pytest
 from passlib import hash as hashes
+from passlib.context import CryptContext
 
+from connserver.parts.passwords import FREE_ATTEMPTS
 from connserver.testing import TestWorld
 from tests.support.docs import python_blocks
 
@@ -128,3 +132,20 @@ taken = []
     world.use([names["plugin"]])
     world.advance(5)
     assert world.fields(ann)["gold"] == 95
+
+
+@pytest.mark.parametrize("failure", [ValueError("any wording"), MemoryError(), OSError()])
+def test_a_failing_verifier_neither_calls_a_password_wrong_nor_counts_a_guess(monkeypatch, failure):
+    world, importer = start()
+    user = importer.call("old.import", name="ann", old_hash=BCRYPT.hash("plum"), gold=80)["user"]
+    with monkeypatch.context() as patch:
+        patch.setattr(CryptContext, "verify", Mock(side_effect=failure))
+        for number in range(FREE_ATTEMPTS * 3):
+            assert enter(world, f"phone{number}", "plum")["error"] == "plugin_error"
+    assert enter(world, "phone", "plum")["user"] == user
+
+
+def test_a_password_that_bcrypt_cannot_take_causes_no_incident():
+    world, importer = start()
+    importer.call("old.import", name="ann", old_hash=BCRYPT.hash("plum"), gold=80)
+    assert enter(world, "phone", "plum\0")["error"] == "bad_message"
