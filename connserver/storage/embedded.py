@@ -313,6 +313,7 @@ class EmbeddedPostgres:
                     f"(uid {self._account.uid}); start the cluster as the same user as before, or change the "
                     "owner of the directory"
                 )
+            system.set_mode(self._data, 0o700)  # PostgreSQL refuses the mode that a copy or a mount can leave
 
     def _create_socket_folder(self) -> Path:
         folder = _socket_folder_path(self.state, self._account.uid)

@@ -134,6 +134,9 @@ def make_state_folder(path: Path) -> Path:
             f"{path}: the state directory belongs to another user, or its file system has no permissions; "
             "choose another state_dir"
         )
+    if system.file_mode(path) & 0o020:
+        # Kubernetes' fsGroup opens every file to the group, so that keys would count as exposed.
+        system.revoke_group_access(path)
     mode = system.file_mode(path)
     safe_mode = ((mode | 0o711) if system.is_root() else mode) & ~0o022
     if mode != safe_mode:

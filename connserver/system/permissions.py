@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import stat
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 if sys.platform == "win32":
@@ -21,6 +22,7 @@ __all__ = [
     "is_owned_by",
     "make_private_directory",
     "may_access",
+    "revoke_group_access",
     "set_mode",
     "set_owner",
     "set_owner_of_tree",
@@ -64,6 +66,17 @@ def set_owner_of_tree(folder: Path, uid: int, gid: int) -> None:
             for name in names:
                 os.chown(name, uid, gid, dir_fd=descriptor, follow_symlinks=False)
             os.chown(descriptor, uid, gid)
+
+
+def revoke_group_access(folder: Path) -> None:
+    """Give the group the same rights as other users to a directory and all in it, without following links."""
+    if sys.platform != "win32":
+        # Bottom-up, so that the directory itself still shows that an interrupted call must be repeated.
+        for _, _, names, parent in os.fwalk(folder, topdown=False):
+            for name in (*names, "."):
+                with suppress(OSError, NotImplementedError, ValueError):  # another's file, or a link
+                    mode = os.stat(name, dir_fd=parent, follow_symlinks=False).st_mode
+                    os.chmod(name, mode & 0o707 | (mode & 0o007) << 3, dir_fd=parent, follow_symlinks=False)
 
 
 def is_owned_by(path: Path, uid: int) -> bool:

@@ -98,3 +98,25 @@ def test_root_stops_only_what_runs_also_in_a_folder_of_another_account(tmp_path:
         assert is_locked(folder / LOCK_FILE)
     done = CliRunner().invoke(group, ["--cluster", str(file), "--state-dir", str(tmp_path), "down"])
     assert (done.exit_code, done.output) == (0, "demo is not running on this host.\n"), done.exception
+
+
+@pytest.mark.posix("Windows has no groups")
+def test_the_permissions_that_fs_group_adds_are_taken_back(tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    modes = {
+        "storage/": 0o711,
+        "storage/pg/": 0o700,
+        "storage/pg/key.pem": 0o600,
+        "a.secret": 0o600,
+        "x": 0o755,
+    }
+    state.mkdir()
+    for name, mode in {"": 0o700, **modes}.items():
+        (state / name).mkdir() if name.endswith("/") else (state / name).touch()
+        (state / name).chmod(mode | (0o2770 if (state / name).is_dir() else 0o660))
+    (outside := tmp_path / "outside").touch()
+    outside.chmod(0o660)
+    (state / "link").symlink_to(outside)
+    with StateLock(state):
+        assert {name: system.file_mode(state / name) for name in modes} == modes
+    assert system.file_mode(outside) == 0o660
