@@ -170,10 +170,10 @@ def _verification_options(options: dict[str, str | int | None]) -> dict[str, str
     return {"sslmode": "verify-full", "sslrootcert": "system"}
 
 
-def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
+def connect(dsn: str, name: str, bounds: Bounds | None) -> BoundedConnection:
     """Connect with autocommit; `name` identifies the connection on the server. StorageError if that fails.
 
-    The limits are settings of the session, so a connection pooler must pool sessions, not transactions.
+    The limits are settings of the session; see `pooler`. Without `bounds`, no statement is sent.
     """
     where = describe_dsn(dsn)
     options: dict[str, str | int | None] = {}
@@ -192,6 +192,8 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
                 f"the DSN, or sslmode=prefer if you trust the network: {describe(error)}"
             ) from None
         raise DatabaseUnreachable(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
+    if bounds is None:
+        return connection
     connection.bounds = bounds
     if (major := major_version(connection)) < OLDEST_SERVER:
         connection.close()

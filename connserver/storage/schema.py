@@ -28,6 +28,7 @@ from connserver.storage.connection import (
     storage_errors,
 )
 from connserver.storage.migrations import statements_between
+from connserver.storage.pooler import refuse_shared_sessions
 
 VERSION: Final = max(SCHEMAS.values())
 """The newest schema that this program knows: the last of `MIGRATIONS`."""
@@ -131,6 +132,7 @@ def _check_cluster(connection: BoundedConnection, dsn: str, name: str, groups: i
 
 def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable[[str], None]) -> bool:
     """Create the tables in one transaction. Returns False if another host created them first."""
+    refuse_shared_sessions(dsn)
     with storage_errors(dsn), _migration_session(dsn) as session:
         lock_tables(session)
         if _has_version_table(session) and _read_version(session) is not None:

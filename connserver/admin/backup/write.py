@@ -292,9 +292,11 @@ def dump_database(
         storage_errors,
     )
     from connserver.storage.dump_programs import programs_version
+    from connserver.storage.pooler import refuse_shared_sessions
     from connserver.storage.tables import own_tables
     from connserver.system import postgres
 
+    refuse_shared_sessions(dsn)
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
         tables = own_tables(connection)
         # Without these options, pg_dump would read a standby if the DSN lists it first.

@@ -119,8 +119,9 @@ def require_database(dsn: str, purpose: str, owner: Owner) -> None:
     The two can differ in peer authentication, ~/.pgpass and access to certificates.
     """
     from connserver.storage.connection import Bounds, connect
+    from connserver.storage.pooler import refuse_shared_sessions
 
-    connect(dsn, purpose, Bounds()).close()
+    refuse_shared_sessions(dsn)
     if owner != Owner.current():
         try:
             with acting_as(owner):

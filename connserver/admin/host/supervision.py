@@ -12,7 +12,7 @@ from connserver import system
 from connserver.admin.copies import enable_detection
 from connserver.admin.host.blockers import SETTLE_S, StartupBlockers, read_blockers
 from connserver.admin.host.checks.ports import refuse_taken_endpoints
-from connserver.admin.host.checks.prerequisites import refuse_renamed_node, remember_file
+from connserver.admin.host.checks.prerequisites import refuse_new_pooler, refuse_renamed_node, remember_file
 from connserver.admin.host.checks.retired_levels import refuse_retired_peers
 from connserver.admin.host.held_retentions import hold_retentions
 from connserver.admin.host.startup_progress import progress
@@ -106,6 +106,7 @@ def run_supervisor(
         refuse_during_restore(config)
         refuse_renamed_node(config, locations.cluster_dir)
         refuse_retired_peers(config)
+        refuse_new_pooler(config, locations.cluster_dir)
         enable_detection(config)
         config = begin_with(hold_retentions(config), locations)
         locations = Locations(config)

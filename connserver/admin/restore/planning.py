@@ -205,8 +205,10 @@ def choose_groups(initial: int, present: tuple[int, ...], stored: tuple[int, ...
 def _read_present(config: ClusterConfig, former_id: str) -> _Present:
     from connserver.admin.backup.loading import BOUNDS, database_owner
     from connserver.storage.connection import connect, describe_dsn, storage_errors
+    from connserver.storage.pooler import refuse_shared_sessions
 
-    dsn = external_dsn(config)
+    if dsn := external_dsn(config):
+        refuse_shared_sessions(dsn)
     if dsn and database_owner(dsn) not in (None, former_id):
         raise ClusterError(
             f"PostgreSQL ({describe_dsn(dsn)}) already has game data of another cluster, which a restore "
