@@ -73,7 +73,7 @@ class ProcessReporter:
         self.outdated: tuple[str, ...] = ()
         """Nodes that must restart for changed settings of this host."""
         self._host = socket.gethostname()
-        self.low_disk = self.low_memory = ""
+        self.low_disk = self.low_memory = self.replaced_library = ""
         self.usage: dict[str, object] = {}
         """The latest `HostUsage`, which the supervisor updates."""
         self._folder = locations.cluster_dir
@@ -128,6 +128,7 @@ class ProcessReporter:
                 low_memory=self.low_memory,
                 outdated=outdated,
                 task=self._task,
+                replaced_library=self.replaced_library,
             )
         )
         for port in self._ports:

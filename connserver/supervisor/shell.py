@@ -88,6 +88,7 @@ PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop"
 STARTS_PER_CORE: Final = 4
 """The number of workers that may start concurrently, per CPU core."""
 ROTATION_INTERVAL_S: Final = 5.0
+LIBRARY_INTERVAL_S: Final = 60.0
 POLL_INTERVAL_S: Final = 1.0
 """The polling interval of the control files for added gateways, the console and settings."""
 
@@ -152,6 +153,7 @@ class Supervisor:
         self._rotation = BackgroundRotation()
         self._is_memory_folder_lost = False
         self._rotation_timer: asyncio.TimerHandle | None = None
+        self._next_library_check = self._loop.time() + LIBRARY_INTERVAL_S
         self._poll_timer: asyncio.TimerHandle | None = None
         self._reporter: ProcessReporter | None = None
         self._full_disk = ""
@@ -475,6 +477,9 @@ class Supervisor:
             folders = [self._locations.cluster_dir, *nodes, folder]
             self._reporter.low_disk = low_disk(folders, self._configs.host.replication.wal_max_bytes)
             self._reporter.low_memory = low_memory()
+            if self._loop.time() >= self._next_library_check:
+                self._next_library_check = self._loop.time() + LIBRARY_INTERVAL_S
+                self._reporter.replaced_library = min(system.replaced_libraries(), default="")
 
     def _check_memory_folder(self) -> None:
         if not self._is_memory_folder_lost and is_memory_folder_lost(self._locations.cluster_dir):

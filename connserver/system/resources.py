@@ -38,6 +38,7 @@ __all__ = [
     "oom_kills",
     "raise_open_files_limit",
     "remove_memory_limit",
+    "replaced_libraries",
     "resident_memory",
     "set_memory_limit",
     "trim_heap",
@@ -256,6 +257,18 @@ def memory_cgroup(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> 
             with contextlib.suppress(OSError, ValueError):  # without a limit, v2 has "max" and v1 about 2**63
                 limits[group] = int((group / name).read_text("utf-8"))
     return min(limits, key=limits.__getitem__, default=root)
+
+
+def replaced_libraries(folders: str = "/usr/bin|/usr/lib|/lib") -> list[str]:
+    """The system's code that this process or a descendant still runs, although an update has replaced it."""
+    import psutil
+
+    names: set[str] = set()
+    for process in (psutil.Process(), *psutil.Process().children(recursive=True)) if LINUX else ():
+        with contextlib.suppress(OSError):
+            maps = Path(f"/proc/{process.pid}/maps").read_text("utf-8", "replace")
+            names.update(re.findall(rf"(?m) r-xp .* (?:{folders})\S*/(\S+) \(deleted\)$", maps))
+    return sorted(names)
 
 
 def free_swap() -> int:

@@ -68,6 +68,12 @@ def _host(
         yield Alert("disk-slow", f"node:{reports.host_node}", SLOW_DISK)
     if reports.low_memory:
         yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
+    if reports.replaced_library:
+        text = (
+            f"A system update has replaced {reports.replaced_library}, and its security fixes take effect "
+            f"only after a restart. Run `cs-cluster upgrade` on the machine of {reports.host_node}."
+        )
+        yield Alert("libraries-outdated", f"node:{reports.host_node}", text)
 
 
 def _growth(usage: HostUsage) -> Iterable[Alert]:

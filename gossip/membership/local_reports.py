@@ -37,6 +37,7 @@ class LocalReports(Struct):
     storage: dict[str, Any] = field(default_factory=dict)
     low_disk: str = ""
     low_memory: str = ""
+    replaced_library: str = ""
     outdated: Collection[str] = ()
     """Nodes that must restart for changed settings of this host."""
     task: OperationRecord | None = None
@@ -68,6 +69,7 @@ class LocalReports(Struct):
         is_changed |= report.task != self.task
         self.low_disk, self.low_memory = shortages
         self.task = report.task
+        self.replaced_library = report.replaced_library
         self.processes, self.storage, self.outdated = rows, report.storage, report.outdated
         self._supervisor_at = now
         self._silent = {row.name: row for row in self.hung_gateways()}
@@ -105,7 +107,7 @@ class LocalReports(Struct):
             self._silent_since[name], self._silent[name] = self._gateways.pop(name)
         if self.supervisor_silent(now) and self.processes:
             self.processes, self.storage, self.task = [], {}, None
-            self.low_disk = self.low_memory = ""
+            self.low_disk = self.low_memory = self.replaced_library = ""
             return True
         if self.notifier and now - self._notifier_at >= NOTIFIER_TIMEOUT_S:
             self.notifier = None

@@ -30,6 +30,12 @@ ACCOUNT: Final = "connserver"
 """The system account that runs the service, unless another is chosen."""
 BOOTED: Final = Path("/run/systemd/system")
 """This directory exists if the machine was booted with systemd."""
+NEEDRESTART: Final = Path("/etc/needrestart/conf.d")
+"""After an automatic update, Ubuntu restarts every service that is not exempted here."""
+EXEMPTION: Final = """\
+# A restart pauses the game. The alert libraries-outdated says when `cs-cluster upgrade` should make one.
+$nrconf{{override_rc}}{{qr(^{name}\\.service$)}} = 0;
+"""
 PRIVILEGED_PORTS: Final = 1024
 IN_COMMAND: Final = ("CS_NODE", "CS_STATE_DIR")
 """Variables whose values are written into the unit's command line."""
@@ -103,6 +109,9 @@ def install(config: ClusterConfig, account: str | None, say: Callable[[str], Non
     _back_up_foreign_unit(file, say)
     save(file, text.encode())
     say(f"wrote {file}")
+    if not for_user and NEEDRESTART.is_dir():
+        save(NEEDRESTART / f"{file.stem}.conf", EXEMPTION.format(name=file.stem).encode())
+        say("automatic updates do not restart it; `cs-cluster status` says when it needs a restart")
     if not BOOTED.exists():
         say(
             "systemd is not running here, so nothing was started. Start this machine with systemd and run: "
@@ -150,6 +159,8 @@ def remove(config: ClusterConfig, say: Callable[[str], None], *, for_user: bool)
         _run("systemctl", *scope, "disable", "--now", file.stem)
     _back_up_foreign_unit(file, say)
     file.unlink()
+    if not for_user:
+        (NEEDRESTART / f"{file.stem}.conf").unlink(missing_ok=True)
     if BOOTED.exists():
         _run("systemctl", *scope, "daemon-reload")
     say(f"removed {file}; the state stays in {config.local.state_dir / config.cluster.name}")

@@ -153,6 +153,7 @@ class ProcessTable(Row, tag=43):
     * `low_disk`, `low_memory`: a description of the shortage with its remedy, or "".
     * `outdated`: the nodes that must restart to apply changed host settings.
     * `task`: the operation that runs on the host, such as an upgrade.
+    * `replaced_library`: a library of the system whose update takes effect only after a restart, or "".
     """
 
     host: str
@@ -162,6 +163,7 @@ class ProcessTable(Row, tag=43):
     low_memory: Text = ""
     outdated: Rows[Text] = field(default_factory=list)
     task: OperationRecord | None = None
+    replaced_library: Text = ""
 
 
 class RestartNode(Row, tag=45):

@@ -84,6 +84,15 @@ def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None
     assert names(mesh) == [("disk-low", "node:n2"), ("memory-low", "node:n2")]
 
 
+def test_an_update_of_the_system_asks_for_an_upgrade_of_its_host(mesh: Mesh) -> None:
+    rows = [ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "")]
+    for library, expected in (("libc.so.6", [("libraries-outdated", "node:n2")]), ("", [])):
+        for _ in range(10):
+            mesh.local("n2", b"supervisor:1", ProcessTable("host", rows, {}, replaced_library=library))
+            mesh.run(2.0)
+        assert names(mesh) == expected
+
+
 def test_a_hosts_forecast_reaches_status_alerts_and_metrics(mesh: Mesh) -> None:
     sizes = {"size_bytes": 9, "growth_bytes_per_day": 2}
     disk = DiskUsage(
