@@ -191,10 +191,10 @@ def cache_folder() -> Path:
         raise PluginLoadError(
             f"{folder} cannot be created ({error.strerror}); set CS_NATIVE_CACHE to another directory"
         ) from None
-    if status.st_uid != system.user_id() or stat.S_IMODE(status.st_mode) & 0o022:
+    if status.st_uid not in (0, system.user_id()) or stat.S_IMODE(status.st_mode) & 0o022:
         raise PluginLoadError(
-            f"{folder} must belong to this user, and no other user may write to it, because code is loaded "
-            "from it; run chmod 700 as its owner, or set CS_NATIVE_CACHE to another directory"
+            f"{folder} must belong to this user or root, and no other user may write to it, because code is "
+            "loaded from it; run chmod 700 as its owner, or set CS_NATIVE_CACHE to another directory"
         )
     return folder
 
@@ -226,6 +226,8 @@ def _fingerprint() -> str:
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
+    if not os.access(path.parent, os.W_OK):
+        raise PluginLoadError(f"{path.parent} is not writable; set CS_NATIVE_CACHE to another directory")
     with path.open("wb") as file:
         system.lock_file(file)
         yield

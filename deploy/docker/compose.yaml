@@ -3,9 +3,7 @@ name: connserver
 
 x-node: &node
   image: connserver
-  build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
+  pull_policy: never             # the image is built here; no registry has it
   configs:
     - source: cluster
       target: /etc/connserver/cluster.toml
@@ -22,6 +20,9 @@ x-settings: &settings
 services:
   n1:
     <<: *node
+    build:                       # only here, because parallel builds of one image fail
+      context: ../..
+      dockerfile: deploy/docker/Dockerfile
     environment:
       <<: *settings
       CS_NODE: n1

@@ -113,6 +113,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # otherwise every start opens the private files to the group
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -123,7 +124,7 @@ spec:
               part: node
       containers:
         - name: node
-          image: connserver
+          image: registry.example.com/connserver:1  # your pushed image, with a new tag for each build
           env:
             - name: CS_NODE
               valueFrom:

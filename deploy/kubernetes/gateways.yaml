@@ -24,7 +24,7 @@ spec:
         fsGroup: 10001
       containers:
         - name: gateway
-          image: connserver
+          image: registry.example.com/connserver:1  # your pushed image, with a new tag for each build
           args: [gateway, --join, nodes.connserver.svc.cluster.local, --listen, "[::]:9000"]
           env:
             - name: CS_CLUSTER_SECRET_FILE

@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -25,6 +26,7 @@ import psutil
 from tests.deploy.dockerfile import DOCKERFILE, ROOT, Stage, is_ignored, stages
 
 MIRROR = "http://deb.debian.org/debian"
+NATIVE_PLUGIN = "plugins/world_native"
 START_S = 300.0
 """The longest start of a cluster on a busy machine."""
 STOP_S = 45.0
@@ -51,6 +53,8 @@ class Builder:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.roots: dict[str, Path] = {}
+        self.environment: dict[str, str] = {}
+        """The variables of the image that the stages begin with."""
 
     def build(self, stage: Stage) -> Path:
         """The root folder of a stage."""
@@ -93,7 +97,7 @@ class Builder:
         run(
             *("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec"),
             "\n".join([*mounts, inside]),
-            env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "STEP": command, **variables},
+            env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "STEP": command, **variables, **self.environment},
         )
 
     def copy(self, root: Path, place: Path, words: list[str]) -> None:
@@ -107,6 +111,8 @@ class Builder:
             to.parent.mkdir(parents=True, exist_ok=True)
             run("cp", "-a", origin / source[1:], to)
             return
+        if source == "plugin":  # of the game in the manual's recipes
+            source = NATIVE_PLUGIN
         files = run("git", "-C", ROOT, "ls-files", "-z", "--", source).split("\0")[:-1]
         files = [file for file in files if not is_ignored(file)]
         assert files, f"there is no {source}"
@@ -194,6 +200,26 @@ def check(container: Container, health: Sequence[str], state: Path) -> None:
     print("the container has stopped in order")
 
 
+def check_native_recipe(root: Path, image: Stage) -> None:
+    """Build the manual's image for a C++ plugin, and start it with that plugin."""
+    manual = (ROOT / "docs/reference/servers.md").read_text()
+    (recipe,) = (text for text in re.findall(r"(?s)```dockerfile\n(.*?)```", manual) if "g++" in text)
+    with tempfile.TemporaryDirectory(dir=root.parent) as folder:
+        builder = Builder(Path(folder))
+        builder.roots["connserver"] = root
+        builder.environment = image.environment
+        *_, game = map(builder.build, stages(recipe))
+        shutil.rmtree(game / image.environment["CS_STATE_DIR"][1:] / "demo")  # of the first container
+        settings = game / image.environment["CS_CLUSTER"][1:]
+        settings.write_text(settings.read_text().replace("plugins/world", "plugin"))
+        container = Container(game, image)
+        try:
+            container.wait_for("sh", "-c", "grep -qs 'host-.*[.]so' /proc/[0-9]*/maps")
+            print(container.wait_for("cs-cluster", "plugin", "list"))
+        finally:
+            container.kill()
+
+
 def main() -> None:
     """Build the image and try it."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -220,6 +246,7 @@ def main() -> None:
             check(container, json.loads(health), state)
         finally:
             container.kill()
+        check_native_recipe(root, image)
     finally:
         if keep_folder is None:
             shutil.rmtree(folder)

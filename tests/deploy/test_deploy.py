@@ -4,6 +4,7 @@ the image.
 
 from __future__ import annotations
 
+import re
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -86,6 +87,20 @@ def test_compose_runs_the_nodes_of_its_configuration(tmp_path: Path) -> None:
         assert seconds(service["stop_grace_period"]) > SHUTDOWN_TIMEOUT_S
 
 
+def test_compose_builds_the_image_once_and_never_pulls_it() -> None:
+    nodes = [
+        each for name, each in yaml.safe_load(COMPOSE.read_text())["services"].items() if name != "postgres"
+    ]
+    assert sum("build" in node for node in nodes) == 1
+    assert {(node["image"], node["pull_policy"]) for node in nodes} == {("connserver", "never")}
+
+
+def test_the_descriptions_for_registries_have_no_relative_links() -> None:
+    texts = [tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["readme"]["text"]]
+    texts += [(ROOT / "clients" / name / "README.md").read_text() for name in ("python", "javascript")]
+    assert re.findall(r"\]\((?!https?:|#).*?\)", "".join(texts)) == []
+
+
 @pytest.fixture(scope="module")
 def manifests() -> dict[str, Any]:
     """The objects of Kubernetes by kind and name."""
@@ -126,3 +141,9 @@ def test_clients_can_reach_every_kubernetes_gateway(manifests: dict[str, Any]) -
     for workload in (manifests["StatefulSet connserver"], manifests["Deployment gateways"]):
         assert service["selector"].items() <= workload["spec"]["template"]["metadata"]["labels"].items()
         assert service["ports"][0]["port"] in ports(workload)
+
+
+def test_kubernetes_runs_the_version_that_the_guide_pushes(manifests: dict[str, Any]) -> None:
+    (pushed,) = re.findall(r"docker push (\S+/\S+:\S+)", (ROOT / "docs/servers.md").read_text())
+    for name in ("StatefulSet connserver", "Deployment gateways"):
+        assert manifests[name]["spec"]["template"]["spec"]["containers"][0]["image"] == pushed

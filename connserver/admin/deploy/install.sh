@@ -58,7 +58,7 @@ install_connserver() {
   ! is_complete || return 0
   echo "Installing ConnServer into $environment"
   rm -rf "$environment"
-  if [ "$(df --output=avail -m "$home" | tail -n 1)" -lt 2048 ]; then
+  if [ "$(df --output=avail -B1M "$home" | tail -n 1)" -lt 2048 ]; then
     echo "The disk of $home has less than 2 GiB free, so a new environment could fill it; enlarge it, or delete files."
     return 1
   fi

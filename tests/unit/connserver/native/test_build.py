@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import struct
 import subprocess
 import sysconfig
@@ -13,6 +14,7 @@ import msgpack
 import pytest
 from click.testing import CliRunner
 
+from connserver import system
 from connserver.cli.plugins import build_command
 from connserver.errors import ConnServerError, PluginLoadError
 from connserver.native.build import (
@@ -272,3 +274,13 @@ def test_cpp_refuses_damaged_values_and_reads_nothing_beyond_them() -> None:
     answers = echoed(samples)
     assert answers[:6] == [b"!"] * 6
     assert 100 < answers.count(b"!") < 500
+
+
+@pytest.mark.skipif(not system.is_root(), reason="needs root")
+def test_any_user_may_load_from_a_cache_of_root(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("CS_NATIVE_CACHE", str(tmp_path))
+    monkeypatch.setattr(system, "user_id", lambda: 10001)
+    assert cache_folder() == tmp_path
+    os.chown(tmp_path, 10002, 0)
+    with pytest.raises(PluginLoadError, match="must belong to this user or root"):
+        cache_folder()
