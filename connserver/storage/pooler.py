@@ -12,13 +12,17 @@ from typing import Final
 
 import psycopg
 
-from connserver.errors import SharedSessions, StorageError
+from connserver.errors import StorageError
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 
 ROUNDS: Final = 3
 """In a busy pool, two clients can keep their sessions for a while by chance."""
 WAIT_S: Final = 2.0
 """How long the second client waits for a session."""
+
+
+class SharedSessions(StorageError):
+    """The DSN leads to a connection pooler in transaction or statement mode."""
 
 
 def refuse_shared_sessions(dsn: str) -> None:

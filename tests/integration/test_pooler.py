@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -12,7 +13,6 @@ from unittest.mock import Mock
 
 import psycopg
 import pytest
-from click.testing import CliRunner
 from msgspec.structs import replace
 from psycopg.conninfo import make_conninfo
 
@@ -20,11 +20,11 @@ from connserver.admin.backup.write import dump_database
 from connserver.admin.host.checks.prerequisites import refuse_new_pooler
 from connserver.admin.host.database import require_database
 from connserver.admin.restore.planning import _read_present
-from connserver.cli import group
 from connserver.config import ClusterConfig, load_cluster
-from connserver.errors import SharedSessions, StorageError
+from connserver.errors import StorageError
 from connserver.storage import pooler as probe
 from connserver.storage.connection import BoundedConnection, Bounds, connect
+from connserver.storage.pooler import SharedSessions
 from connserver.storage.schema import ensure_schema
 from connserver.storage.view_schemas import ViewSchemas
 from connserver.util.files import Owner
@@ -155,10 +155,10 @@ def test_commands_refuse_before_they_change_anything(postgres: str, tmp_path: Pa
     with pgbouncer(postgres, pool_mode=mode) as dsn:
         config = configure(tmp_path, dsn)
         flags = ["--cluster", str(config.file), "--state-dir", str(tmp_path / "state")]
-        for words in (["check"], ["up", "--detach"]):
-            done = CliRunner().invoke(group, [*flags, *words], standalone_mode=False)
-            assert done.return_value or done.exception
-            assert "direct address" in f"{done.output} {done.exception}"
+        for verb in ("check", "up"):
+            command = [sys.executable, "-P", "-m", "connserver.cli", *flags, verb]
+            done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+            assert done.returncode and "direct address" in done.stdout + done.stderr
         for action in (
             lambda: ensure_schema(dsn, "demo", 1),
             lambda: dump_database(tmp_path, dsn, Mock(), Mock()),

@@ -21,14 +21,7 @@ from connserver.admin.copies import is_copy
 from connserver.admin.host.secret_access import access_problem, existing_secrets, renewal_problem
 from connserver.config import ClusterConfig, Locations
 from connserver.config.secret_files import secret_files
-from connserver.errors import (
-    ClusterError,
-    ConfigError,
-    DatabaseUnverified,
-    Fault,
-    SharedSessions,
-    StorageError,
-)
+from connserver.errors import ClusterError, ConfigError, DatabaseUnverified, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.storage.replacement import external_dsn
 from connserver.util.extras import missing_extra
@@ -39,8 +32,6 @@ SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
 LAST_FILE: Final = "started-with"
 """The file in the state directory that holds the path of the most recently started cluster.toml."""
-LAST_DATABASE: Final = "started-with-database"
-"""The file beside it that describes the external database of that start. Version 0.9.0 wrote none."""
 
 
 class Finding(NamedTuple):
@@ -211,21 +202,18 @@ def refuse_renamed_node(config: ClusterConfig, folder: Path) -> None:
 
 def refuse_new_pooler(config: ClusterConfig, folder: Path) -> None:
     """Raise SharedSessions for a pooler that this host has not run with before, so a restart never fails."""
-    file = folder / LAST_DATABASE
+    file = folder / f"{LAST_FILE}-database"  # version 0.9.0 wrote none
     database = ""
     if dsn := external_dsn(config):
+        from connserver.errors import DatabaseUnreachable
         from connserver.storage.connection import describe_dsn
         from connserver.storage.pooler import refuse_shared_sessions
 
         database = describe_dsn(dsn)
         has_run = file.read_text("utf-8") == database if file.exists() else any(folder.glob("*/incarnation"))
         if not has_run:
-            try:
+            with suppress(DatabaseUnreachable):  # the cluster waits, and checks before it creates tables
                 refuse_shared_sessions(dsn)
-            except SharedSessions:
-                raise
-            except StorageError:
-                pass  # the cluster waits for the database, and checks it before it creates tables
     with suppress(OSError):  # the disk can be full
         replace_file(file, database)
 
@@ -313,7 +301,7 @@ def storage_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     from connserver.config.groups import current_group_count
     from connserver.storage.connection import Bounds, connect, storage_errors
     from connserver.storage.durability import durability_warning
-    from connserver.storage.pooler import refuse_shared_sessions
+    from connserver.storage.pooler import SharedSessions, refuse_shared_sessions
     from connserver.storage.schema import require_create_privilege
     from connserver.storage.tables import own_tables
 
