@@ -22,7 +22,7 @@ from websockets.datastructures import MultipleValuesError
 from connserver.auth.identity import Undecided
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
-from connserver.plugin.http import CALLS, path_of
+from connserver.plugin.http import CALLS, JSON, path_of
 from connserver.plugin.http_answers import TEXT, HttpAnswer, answer_of
 from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.ids import object_id
@@ -323,6 +323,9 @@ class HttpService:
         if path_of(exchange.target) == http.HEALTH:
             allowed = {"content-type": TEXT, "allow": http.HEALTH_METHODS}
             client.respond(HttpAnswer(HTTPStatus.METHOD_NOT_ALLOWED, allowed, b""))
+        elif path_of(exchange.target).endswith(http.REFUSAL):
+            body = http.refusal(exchange.headers, exchange.pages).encode()
+            client.respond(HttpAnswer(HTTPStatus.OK, {"content-type": JSON}, body))
         elif is_read and site is None:
             headers = {"content-type": TEXT, "connection": "close, upgrade", "upgrade": "websocket"}
             client.respond(HttpAnswer(HTTPStatus.UPGRADE_REQUIRED, headers, http.CONNECT.encode()))

@@ -25,6 +25,7 @@ HEAD_END: Final = b"\r\n\r\n"
 WEBSOCKET_VERSION: Final = ("Sec-WebSocket-Version", "13")
 METHODS: Final = "GET, HEAD, OPTIONS, POST, PUT, PATCH, DELETE"
 HEALTH: Final = "/healthz"
+REFUSAL: Final = "/refusal"
 HEALTH_METHODS: Final = "GET, HEAD, OPTIONS"
 WITH_HEAD_ONLY: Final = (b"GET ", b"HEAD ", b"OPTIONS ")
 """The prefixes of requests that can be answered here."""
@@ -107,8 +108,10 @@ def answer(
         data = health(problem, headers=(("Allow", allowed),))  # the health check of some load balancers
     elif path == HEALTH:
         data = health(problem)
-    elif path.endswith("/refusal"):
-        data = _refusal(headers, pages)
+    elif path == REFUSAL or (path.endswith(REFUSAL) and _is_foreign(headers, pages)):
+        # Below a proxy's prefix, the path may also match a route. A page that may connect tries that first.
+        anyone = (("Access-Control-Allow-Origin", "*"),)
+        data = response(HTTPStatus.OK, refusal(headers, pages), headers=anyone, media_type="application/json")
     else:
         return None
     return [Send(without_body(data) if method == "HEAD" else data)]
@@ -128,7 +131,7 @@ def _refused_websocket(headers: Headers, pages: origins.Pages, *, is_http_1_0: b
     return [Send(data)] if origin is None else [Misconfigured(origin, advice), Send(data)]
 
 
-def _refusal(headers: Headers, pages: origins.Pages) -> bytes:
+def refusal(headers: Headers, pages: origins.Pages) -> str:
     """Tell a page why its WebSocket would be refused, if at all. Browsers hide a failed handshake's response
     from pages.
     """
@@ -139,12 +142,11 @@ def _refusal(headers: Headers, pages: origins.Pages) -> bytes:
     refused = ""
     if origin is not None and not _may_connect(origin, headers, pages):
         refused = origins.advice(origin)
-    return response(
-        HTTPStatus.OK,
-        json.dumps({"refused": refused}),
-        headers=(("Access-Control-Allow-Origin", "*"),),
-        media_type="application/json",
-    )
+    return json.dumps({"refused": refused})
+
+
+def _is_foreign(headers: Headers, pages: origins.Pages) -> bool:
+    return "Origin" in headers and not _may_connect(headers["Origin"], headers, pages)
 
 
 def _may_connect(origin: str, headers: Headers, pages: origins.Pages) -> bool:

@@ -207,6 +207,8 @@ def test_deep_links_get_the_fallback_page_unless_a_plugin_answers(tmp_path: Path
     for method, target, reply, status, start in (
         ("GET", "/room/K7", no_route, 200, b"<h1>Gems</h1>"),
         ("GET", "/scores", {"result": "ann"}, 200, b"ann"),
+        ("GET", "/players/refusal", {"result": "a player"}, 200, b"a player"),
+        ("GET", "/game/refusal", no_route, 200, b'{"refused": ""}'),
         ("GET", "/missing.js", no_route, 404, b"{"),
         ("POST", "/room/K7", no_route, 404, b"{"),
     ):

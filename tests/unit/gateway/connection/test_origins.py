@@ -152,7 +152,8 @@ def test_a_page_can_ask_why_it_is_refused() -> None:
     assert 'add "https://other.example" to allowed_origins under [gateway] in cluster.toml' in said
     assert "play.example" not in said
     for more in ("Origin: https://play.example", "Accept: */*", "Referer: https://play.example/index.html"):
-        assert refused(request.format(path="/game/refusal?1", more=more)) == ""
+        assert refused(request.format(path="/refusal?1", more=more)) == ""
+    assert refused(request.format(path="/game/refusal", more="Origin: https://other.example")) == said
     # a browser sends no origin to the page's own host, which may be another one for the gateway
     said = refused(request.format(path="/refusal", more="Referer: https://other.example/a?b"))
     assert '"https://other.example"' in said
