@@ -157,6 +157,10 @@ class _WordList:
     def __init__(self, words: Iterable[str], role: str, *, reads_disguises: bool) -> None:
         if isinstance(words, str):
             raise ValueError(f"{role} words must be a list of strings; for a file's text, use .splitlines()")
+        if isinstance(words, dict) and any(isinstance(value, list | dict) for value in words.values()):
+            raise ValueError(
+                f"{role} words must be a list of strings; pass the list that is inside this dict"
+            )
         self._reads_disguises = reads_disguises
         self._at_word_start = _Node()
         self._anywhere = _Node()
@@ -313,6 +317,8 @@ def _split(text: str, symbols: Container[str], *, reads_disguises: bool) -> list
             letter.readings = dict.fromkeys(_SUBSTITUTES.get(letter.base, ()), False)
             letter.readings[letter.base] = True
         letter.readings[spelling] = True
+        if text[letter.start] == "I":  # in Turkish, it is the capital of the dotless i
+            letter.readings["\u0131"] = True
     return letters
 
 

@@ -163,7 +163,7 @@ def invisible_in(name: str) -> str:
     """
     for match in () if name.isascii() and "  " not in name else _INVISIBLE.finditer(name):
         if not (_JOINERS.match(match[0]) and _affects_neighbours(match)):
-            return describe_character(match[0])
+            return "a second space in a row" if match[0] == " " else describe_character(match[0])
     return ""
 
 

@@ -206,7 +206,10 @@ def connect(dsn: str, name: str, bounds: Bounds | None) -> BoundedConnection:
         connection.execute(f"{bounds.settings()};{detection};{OVERRIDE_DEFAULTS};{PREFER_OWN_SCHEMA}")
     except psycopg.Error as error:
         connection.close()
-        raise StorageError(f"PostgreSQL ({where}) rejected the session settings: {describe(error)}") from None
+        problem = f"rejected the session settings: {describe(error)}"
+        if error.sqlstate is None:
+            problem = f"gave this connection no session: {describe(error)}. A pooler may need a larger pool"
+        raise StorageError(f"PostgreSQL ({where}) {problem}") from None
     return connection
 
 

@@ -48,6 +48,7 @@ def split_place(place: str) -> tuple[str, str]:
 
 def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
     """Return the name of a place. Raises ValueError if there can be no such place."""
+    map_name = map_name.lower()  # it may come from a door's property
     if map_name not in world.named_maps:
         raise ValueError(
             f"world {world.name} has no map {map_name!r}; its maps: {', '.join(world.named_maps)}"

@@ -19,6 +19,7 @@ from connserver.plugin import Context, Object, Plugin
 from connserver.plugin.declarations import MethodDeclaration
 from connserver.plugin.rooms import RESERVED_PREFIXES
 from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.values import outgoing_fields, unreserved
 from connserver.protocol.conversion import to_text
 from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.ids import format_oid
@@ -89,7 +90,8 @@ def _callback(name: str, process: Callable[..., Any]) -> Callable[..., Any]:
         returned = process(server, socket, message)
         if returned is not None:
             server.send(socket, returned)
-        return server._reply or {}
+        # The original's clients know only replies whose fields are the module's.
+        return unreserved(outgoing_fields(server._reply or {}, "the reply"), "the reply")
 
     return run
 

@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from connserver.errors import ClientError
+from connserver.limits import LARGEST_INTEGER
 from connserver.plugin.http import HttpRequest, HttpResponse, path_of
 from connserver.plugin.http_paths import match_path
 from connserver.protocol.conversion import type_name
@@ -60,7 +61,8 @@ def _read(parameter: Parameter, text: str) -> Value:
     except ValueError:
         if parameter.type == type_name(str):  # it breaks a constraint, which the error should name
             return text
-        if number := _match_number(text):
+        number = _match_number(text)
+        if number and abs(float(text)) <= LARGEST_INTEGER:  # as in a message
             return float(text) if number[1] else int(text)
         return {"true": True, "false": False}.get(text, text)
     return text

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
 from typing import Final
 
 from connserver.world.declarations import START
-from connserver.world.maps import TileMap
+from connserver.world.maps import MapObject, TileMap
 from connserver.world.maps.contents import Survey
 from connserver.world.maps.names import suggests
-from connserver.world.maps.objects import mark_of
+from connserver.world.maps.objects import is_area, mark_of
 from connserver.world.places import start_objects
 from partition.declared.world_table import WorldKind
 from partition.features.worlds.spawn_points import field_for, kinds_by_mark
@@ -57,17 +60,14 @@ def summarize_map(world: WorldKind, name: str, source: str) -> str:
 
 def find_losses(world: WorldKind, tiles: TileMap, source: str) -> Iterator[str]:
     """Yield the walls, doors and start that a map has in Tiled but not in this world, with the remedy."""
-    for compared in re.findall(r"\.type [=!]= [\"']([^\"']+)", source):
-        for spelling in {item.type for item in tiles.objects if item.type.lower() == compared.lower()}:
-            if spelling != compared:
-                yield f"the code compares `type` with {compared!r}, but the class is {spelling!r}; change one"
+    marks = {START, *kinds_by_mark(world.kinds)}
+    yield from _failing_comparisons([item for item in tiles.objects if mark_of(item) not in marks], source)
     for item in tiles.objects:
         if len({key.lower() for key in item.properties}) < len(item.properties):
             yield f"object {item.id} has properties that differ only in letter case; remove one"
     if (survey := tiles.contents.survey) is None:
         return
     yield from survey.problems
-    marks = {START, *kinds_by_mark(world.kinds)}
     if walls := {label: value for label, value in survey.lost_walls.items() if label.lower() not in marks}:
         yield (
             f"players would walk through {_listed(walls)}; pass solid={dict(survey.solid or {}) | walls} to "
@@ -86,10 +86,10 @@ def find_losses(world: WorldKind, tiles: TileMap, source: str) -> Iterator[str]:
         )
     for item in survey.buried if any("areas" in kind.hooks for kind in world.kinds) else ():
         is_door = any(suggests("door", label) for label in (item.type, item.name, item.layer))
-        if is_door and mark_of(item) not in marks and "solid" not in item.properties:
+        if is_door and mark_of(item) not in marks and not item.properties.get("solid"):
             yield (
                 f"nobody can enter object {item.id} ({item.type or item.name or item.layer}); extend it onto "
-                "a free tile of the map, or give it the property `solid` if that is meant"
+                "a free tile, erase the wall there, or give it the property `solid` = true if it is shut"
             )
     for item in start_objects(tiles):
         if not (world.declared.editable or tiles.nearest_free(*item.center)):
@@ -103,6 +103,39 @@ def find_losses(world: WorldKind, tiles: TileMap, source: str) -> Iterator[str]:
                     f"avatars would start in the middle, not at {label!r}; put an object of the class "
                     "`start` where they should"
                 )
+
+
+def _failing_comparisons(objects: list[MapObject], source: str) -> Iterator[str]:
+    """Yield the objects that the code evidently means when it compares a `type` or `name`, but misses."""
+    for attribute, compared in _comparisons(source) if objects else ():
+        matches = [item for item in objects if getattr(item, attribute) == compared]
+        if matches and attribute == "type" and suggests("door", compared) and not any(map(is_area, matches)):
+            yield f"nobody can enter object {matches[0].id} ({compared}); draw it as a rectangle"
+        for item in () if matches else objects:
+            spelling = getattr(item, attribute)
+            if (spelling or item.name).lower() == compared.lower():
+                yield (
+                    f"the code compares `{attribute}` with {compared!r}, but object {item.id} has "
+                    f"{spelling!r}; set its {'class' if attribute == 'type' else 'name'} to {compared!r}"
+                )
+
+
+@lru_cache(maxsize=8)  # every `TestWorld` loads the same files again
+def _comparisons(source: str) -> list[tuple[str, str]]:
+    """Return each string with which `==`, `in` or `match` compares a `type` or `name`, after that word."""
+    pairs = set()
+    with suppress(SyntaxError):  # a test has edited a file since its import
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.Compare(ast.Attribute(attr="type" | "name" as attribute), _, [operand]):
+                    parts: list[ast.AST] = getattr(operand, "elts", [operand])
+                case ast.Match(ast.Attribute(attr="type" | "name" as attribute), cases):
+                    parts = [part for case in cases for part in ast.walk(case.pattern)]
+                case _:
+                    continue
+            constants = [part.value for part in parts if isinstance(part, ast.Constant)]
+            pairs |= {(attribute, text) for text in constants if isinstance(text, str) and text}
+    return sorted(pairs)
 
 
 def find_new_meanings(world: WorldKind, tiles: TileMap) -> Iterator[str]:

@@ -168,8 +168,10 @@ def _build(
 def _checked(solid: Solidity, solid_names: Sequence[str] | None) -> Solidity:
     """Return the option `solid` with its keys in lower case."""
     values = solid.values() if isinstance(solid, Mapping) else [None]
-    if solid_names is not None or not all(isinstance(each, bool) or each == "shapes" for each in values):
-        raise MapError('write `solid` as in solid={"Trees": True}, and omit `collision`')
+    if solid_names is not None:
+        raise MapError("`collision` replaces the rules to which `solid` adds; pass only one of them")
+    if not all(isinstance(each, bool) or each == "shapes" for each in values):
+        raise MapError('`solid` must be a dict, as in solid={"Trees": True}')
     stated = {label.lower(): value for label, value in solid.items()}
     if any(stated[label.lower()] != value for label, value in solid.items()):
         raise MapError("`solid` has names that differ only in letter case; remove one")

@@ -107,10 +107,15 @@ def test_only_the_blocked_word_is_masked(text: str, masked: str) -> None:
     assert WORDS.mask(text) == masked
 
 
-@pytest.mark.parametrize("words", ["drat", [7], [b"drat"], ["x" * 257], ['  "drat",\n']])
+@pytest.mark.parametrize("words", ["drat", {"en": ["drat"]}, [7], [b"drat"], ["x" * 257], ['  "drat",\n']])
 def test_an_unusable_list_is_rejected(words: Any) -> None:
     with pytest.raises(ValueError, match="blocked word"):
         WordFilter(words)
+
+
+def test_turkish_capitals_match_both_lists() -> None:
+    words = WordFilter(["k\u0131l", "sil"], allowed_words=["s\u0131l"])
+    assert words.mask("KIL kil SIL sil") == "**** kil SIL ****"
 
 
 def test_the_lines_of_a_file_load_as_they_are() -> None:

@@ -11,7 +11,7 @@ import pytest
 from connserver.cluster.feature_levels import OLDEST
 from connserver.errors import PluginLoadError
 from connserver.world.maps import MapError, TileMap
-from connserver.world.places import destination, first_start
+from connserver.world.places import checked_place, destination, first_start
 from partition.declared.plugin_table import PluginTable
 from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin
@@ -25,7 +25,12 @@ world = World(plugin, "land", TileMap.load(Path(__file__).with_name("land.tmx"),
 @world.avatar("hero")
 class Hero(Avatar):
     def on_enter_area(self, ctx: Context, area: MapObject) -> None:
-        assert area.type == "trap"
+        assert area.type == "trap" or area.type in ("portal", "lava")
+        match area.name:
+            case "south":
+                ctx.log.info("wolf")
+
+            case "north": ...
 @world.entity("wolf")
 class Wolf(Entity):
     hp: int = nearby(10)
@@ -116,7 +121,11 @@ REFUSED = {
     "middle, not at 'start'": (BARREL + tiles("start", 0), None),
     "start point 0 is deep inside a wall or outside": (BARREL + objects("a", box('type="start"', 50)), None),
     "properties that differ only in letter case": (BARREL + objects("a", box(hp=1, HP=2)), None),
-    "compares `type` with 'trap', but the class is 'Trap'": (BARREL + objects("a", box('type="Trap"')), None),
+    "`type` with 'trap', but object 0 has 'Trap'": (BARREL + objects("a", box('type="Trap"')), None),
+    "`type` with 'lava', but object 0 has ''": (BARREL + objects("a", box('name="lava"')), None),
+    "`name` with 'north', but object 0 has 'North'": (BARREL + objects("a", box('name="North"')), None),
+    "draw it as a rectangle": (BARREL + objects("a", box('type="portal"', w=0, h=0)), None),
+    "erase the wall there": (tiles("walls", 0) + objects("a", box('type="door"', solid=0)), None),
     "sizes of its images": (
         '<tileset firstgid="9"><tile id="0"><image source="a"/><objectgroup/></tile></tileset>',
         None,
@@ -176,6 +185,7 @@ def test_letter_case_does_not_matter_and_a_name_stands_in_for_a_class(tmp_path: 
     properties = tiles.objects[0].properties
     assert (properties["hp"], properties.get("Hp"), "hP" in properties) == (50, 50, True)
     assert tiles.tile("PROPS", 5, 0) == 2
+    assert checked_place(table.worlds["land"].declared, "Main", "") == "main"
     with pytest.raises(ValueError, match="'WOLF' and 'wolf' differ only in letter case"):
         destination(tiles, "Wolf")
 

@@ -253,7 +253,7 @@ def bad_end(ctx: Context, me: Player) -> None:
 
 def bad_answer(ctx: Context, me: Player) -> Any:
     spoil(ctx, me)
-    return {"status": 1}
+    return {"status": object()}
 
 
 @pytest.mark.parametrize(

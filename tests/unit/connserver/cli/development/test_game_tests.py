@@ -33,6 +33,7 @@ def test_the_games_tests_run(
     ("code", "problem"),
     [
         ("", ""),
+        ("open('common.py')", "build its path from Path(__file__).parent"),
         ("import common", "keep your own modules in the plugin's directory"),
         ("open(__file__.replace('main.py', '.env'))", "and no hidden ones"),
     ],

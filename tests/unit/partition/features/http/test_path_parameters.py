@@ -82,6 +82,7 @@ def test_the_most_specific_route_gets_typed_values(world: TestWorld, target: str
     [
         "/orders/x/red", "/orders/1.5/red", "/orders/true/red", "/orders/100/red", "/orders/7/blue",
         "/orders/nan/price", "/orders/%FF/red", "/players/annabel", "/players/%FF", "/players/%00",
+        "/orders/-9007199254740992/red",
     ],
 )  # fmt: skip
 def test_a_wrong_value_is_the_senders_error(world: TestWorld, target: str) -> None:
