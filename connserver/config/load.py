@@ -117,7 +117,8 @@ def load_cluster(
         if not config.local.open_login:
             is_service = runs_as_service(config.cluster.name, file, config.local.state_dir)
             config = config.with_setting("local.is_service", is_service)
-        if "partition_groups" not in (document.values or {}).get("cluster", {}) and "nodes" not in faulty:
+        section = (document.values or {}).get("cluster", {})
+        if isinstance(section, dict) and "partition_groups" not in section and "nodes" not in faulty:
             number = groups_without_setting(config)
             config = replace(config, cluster=replace(config.cluster, partition_groups=number))
         config = _with_files_read(config, sources, faults, document)

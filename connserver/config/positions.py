@@ -55,6 +55,8 @@ def read_toml(text: str) -> ParsedToml:
         return ParsedToml(None, (SyntaxFault(1, "the values are nested too deeply"),))
     except tomllib.TOMLDecodeError as error:
         return _read_around(text, error)
+    except ValueError:  # Python's limit on the digits of an integer
+        return ParsedToml(None, (SyntaxFault(1, "a number in this file has too many digits"),))
 
 
 def _read_around(text: str, error: tomllib.TOMLDecodeError) -> ParsedToml:

@@ -21,7 +21,7 @@ _SPACES: Final = re.compile(
 _INVISIBLE: Final = re.compile(
     r"[\xad\u034f\u061c\u115f\u1160\u17b4\u17b5\u180b-\u180f\u200b-\u200f\u2060-\u206f\u3164\ufe00-\ufe0f"
     r"\ufeff\uffa0\ufff0-\ufffc\U00016fe4\U0001bca0-\U0001bca3\U0001d159\U0001d173-\U0001d17a"
-    r"\U000e0000-\U000e0fff]"
+    r"\U00013441\U00013442\U000e0000-\U000e0fff]"
 )
 """Unicode's default ignorable code points, and a few others that fonts leave blank."""
 

@@ -22,10 +22,9 @@ MASK: Final = "****"
 MAX_WORD_CHARS: Final = 256
 
 _LOOKALIKES: Final = {
-    "a": "4@аαɑᴀ", "b": "8вьβʙ", "c": "¢сϲᴄ", "d": "ԁđᴅ", "e": "3€еεᴇ", "f": "ƒꜰ", "g": "69ɡɢ", "h": "нһηʜ",
-    "i": "1!|іιɪ", "j": "јᴊ", "k": "кκᴋ", "l": "1|łʟ", "m": "мμᴍ", "n": "пηνɴ", "o": "0оοøᴏ", "p": "рρᴘ",
-    "r": "гʀ", "s": "5$ѕꜱ", "t": "7+тτᴛ", "u": "υμᴜ", "v": "νᴠ", "w": "ԝωᴡ", "x": "хχ×", "y": "уγυʏ",
-    "z": "2ζᴢ",
+    "a": "4@аαɑ", "b": "8вьβ", "c": "¢сϲ", "d": "ԁđ", "e": "3€еε", "f": "ƒ", "g": "69ɡ", "h": "нһη",
+    "i": "1!|іι", "j": "ј", "k": "кκ", "l": "1|ł", "m": "мμ", "n": "пην", "o": "0оοø", "p": "рρ",
+    "r": "г", "s": "5$ѕ", "t": "7+тτ", "u": "υμ", "v": "ν", "w": "ԝω", "x": "хχ×", "y": "уγυ", "z": "2ζ",
     "а": "a@", "б": "6", "в": "b", "е": "e", "з": "3", "к": "k", "м": "m", "н": "h", "о": "o0", "р": "p",
     "с": "c", "т": "t", "у": "y", "х": "x",
 }  # fmt: skip
@@ -53,6 +52,9 @@ _parse_entry: Final = re.compile(r"(\*(?=[^*]))?(.*?)(?:((?<=[^*])\*)|(?<=\w)[,;
 """Separates the wildcards and a leftover comma or semicolon. The stars of "f***" are no wildcards."""
 _BOXED_ALPHABETS: Final = (0x1F150, 0x1F170)
 """Where A is among the letters on black circles and squares, which Unicode does not decompose."""
+_SMALL_CAPITALS: Final = dict(zip("ᴀʙᴄᴅᴇꜰɢʜɪᴊᴋʟᴍɴᴏᴘꞯʀꜱᴛᴜᴠᴡʏᴢ", "abcdefghijklmnopqrstuvwyz", strict=True))
+_VOICING_MARKS: Final = "\u3099\u309a"
+"""They turn a kana into another one. In half-width text, they are characters of their own."""
 _TATWEEL: Final = "\u0640"
 _MAX_EXPANSION: Final = 4
 _MIN_STRETCH: Final = 3
@@ -298,6 +300,9 @@ def _split(text: str, symbols: Container[str], *, reads_disguises: bool) -> list
                 if letters and not gap:
                     letters[-1].accents += piece
                     letters[-1].end = index + 1
+            elif piece in _VOICING_MARKS and letters and not gap:
+                letters[-1].base = normalize("NFC", letters[-1].base + piece)[0]
+                letters[-1].end = index + 1
             elif piece.isspace() or piece in _APOSTROPHES:
                 gap = " "
             elif category(piece)[0] == "M" and (gap or not letters or letters[-1].base.isascii()):
@@ -357,6 +362,8 @@ def _fold(char: str) -> str:
     """The plain lowercase characters that a character stands for: "e" and an accent for "É"."""
     if is_invisible(char) or char == _TATWEEL:
         return ""
+    if char in _SMALL_CAPITALS:
+        return _SMALL_CAPITALS[char]
     for first in _BOXED_ALPHABETS:
         if 0 <= ord(char) - first < 26:
             return chr(ord("a") + ord(char) - first)

@@ -65,7 +65,7 @@ _INVISIBLE: Final = re.compile(
       (?<![0-9\#*](?=\ufe0f\u20e3)) \ufe0f            # it makes emoji of these symbols and digits
     | [\ufe00-\ufe0e\U000e0100-\U000e01ef]            # other variants, which most fonts do not have
     | (?<![\u1820-\u18aa]) [\u180b-\u180d\u180f]      # variants of Mongolian letters
-    | [\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0\U00016fe4\U0001d159]  # blank letters and signs
+    | [\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0\U00013441\U00013442\U00016fe4\U0001d159]  # blanks
     | (?<=\ )\                                        # web pages show several spaces as one
     """,
     re.VERBOSE,

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
+from connserver.admin.host.checks.prerequisites import other_game_file
 from connserver.admin.host.database import is_running
 from connserver.admin.host.deletions import counting
 from connserver.admin.operations import ignore
@@ -52,6 +53,11 @@ def reset_world(
     """
     name = config.cluster.name
     folder = config.local.state_dir / config.cluster.name
+    if other := other_game_file(config):
+        raise ClusterError(
+            f"the game data of {name} belongs to {other}, which last started it; to delete it, run this "
+            "command there. A different `name` under [cluster] gives this directory its own game data"
+        )
     if is_restoring(config):
         refuse_during_restore(config)
     if is_running(config):

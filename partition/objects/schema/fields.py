@@ -192,9 +192,16 @@ def _mismatch(allowed: str, value: object) -> ValueError:
     return ValueError(f"must be {allowed}, not {shown(value)}")
 
 
+def _too_long(value: str | bytes) -> ValueError:
+    """Refuse a value by its length, because scanning and packing a huge one could outlast the watchdog."""
+    return ValueError(f"has a length of {len(value)}, but an object has at most {OBJECT_BYTES} bytes")
+
+
 def _check_string(value: Any) -> None:
     if type(value) is not str and type(value) is not Ref:
         raise _mismatch("text", value)
+    if len(value) > OBJECT_BYTES:
+        raise _too_long(value)
     if not value.isprintable():
         _check_any(str(value))
 
@@ -225,6 +232,8 @@ def _check_boolean(value: Any) -> None:
 def _check_bytes(value: Any) -> None:
     if type(value) is not bytes:
         raise _mismatch("bytes", value)
+    if len(value) > OBJECT_BYTES:
+        raise _too_long(value)
 
 
 def _check_null(value: Any) -> None:

@@ -218,17 +218,18 @@ def refuse_new_pooler(config: ClusterConfig, folder: Path) -> None:
         replace_file(file, database)
 
 
-def other_game(config: ClusterConfig) -> str:
-    """Return a warning if two games share a cluster name, and therefore their game data; else "".
+def other_game_file(config: ClusterConfig) -> Path | None:
+    """Return the cluster.toml that last started this game data, if it is still in another directory."""
+    with suppress(OSError, ValueError):
+        last = Path((config.local.state_dir / config.cluster.name / LAST_FILE).read_text("utf-8"))
+        if last.is_file() and not last.parent.samefile(config.file.parent):
+            return last
+    return None
 
-    The sign is that the game data was last started from another directory, which still exists.
-    """
-    folder = config.local.state_dir / config.cluster.name
-    try:
-        last = Path((folder / LAST_FILE).read_text("utf-8"))
-        if last.parent == config.file.absolute().parent or not last.is_file():
-            return ""
-    except OSError, ValueError:
+
+def other_game(config: ClusterConfig) -> str:
+    """Return a warning if two games share a cluster name, and therefore their game data; else ""."""
+    if (last := other_game_file(config)) is None:
         return ""
     return (
         f"This reuses the game data of {last}, because both clusters are called {config.cluster.name!r}. A "

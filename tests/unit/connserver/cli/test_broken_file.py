@@ -61,6 +61,8 @@ def selected(**flags: str) -> ClusterConfig:
         GOOD + "[limits]\nworker_memory_mb = true\n",
         GOOD + '[[plugins]]\npath = "gone"\n[storage]\ndsn_file = "gone"\n',
         GOOD[:20],
+        "cluster = 3",
+        pytest.param("x = " + "9" * 5000, id="digits"),
         GOOD.replace("vale", "dale"),
         "",
         None,

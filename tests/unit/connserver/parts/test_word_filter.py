@@ -118,6 +118,11 @@ def test_turkish_capitals_match_both_lists() -> None:
     assert words.mask("KIL kil SIL sil") == "**** kil SIL ****"
 
 
+def test_half_width_kana_and_small_capitals_are_the_same_letters() -> None:
+    words = WordFilter(["バカ", "ﾌﾞｽ", "dolt"])
+    assert words.mask("ﾊﾞｶ ブス ᴅᴏʟᴛ ﾊｶ フス") == "**** **** **** ﾊｶ フス"
+
+
 def test_the_lines_of_a_file_load_as_they_are() -> None:
     words = WordFilter(["\ufeff*dolt*\r\n", "\r\n", "", " drat;\r\n", "\u200b", "sot"])
     assert words.mask("megadolts, drat, sot and others") == "****, ****, **** and others"

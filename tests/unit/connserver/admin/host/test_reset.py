@@ -68,6 +68,15 @@ def test_a_game_in_a_folder_with_the_clusters_name_is_not_deleted(tmp_path: Path
     assert (tmp_path / "world" / "plugin" / "main.py").exists()
 
 
+def test_a_copy_of_a_game_cannot_delete_the_originals_data(tmp_path: Path) -> None:
+    original = tmp_path / "game" / "cluster.toml"
+    fill(original.parent, {"cluster.toml": b""})
+    fill(tmp_path / "world", {"lock": b"", "started-with": bytes(original)})
+    done = reset(tmp_path / "cluster.toml", tmp_path, "--yes")
+    assert f"belongs to {original}" in str(done.exception)
+    assert reset(original, tmp_path, "--yes").exit_code == 0
+
+
 def test_a_folder_in_which_no_cluster_has_run_is_not_deleted(tmp_path: Path) -> None:
     fill(tmp_path / "world", {"map.png": b"a map"})
     done = reset(tmp_path / "cluster.toml", tmp_path, "--yes")
