@@ -12,6 +12,7 @@ from connserver.admin.host.checks.check import check_config, examine
 from connserver.admin.host.checks.prerequisites import remember_file
 from connserver.admin.host.checks.stored_state import state_problem
 from connserver.admin.plugins.check import plugin_problem
+from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig
 from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig
@@ -72,6 +73,16 @@ def test_another_name_is_noted_as_it_begins_a_new_world(config: ClusterConfig) -
     changed = replace(config, cluster=replace(config.cluster, name="planet"))
     fault, note = state_problem(changed)
     assert not fault and "`name` was 'world'" in note
+
+
+@pytest.mark.parametrize("level", [None, OLDEST, KNOWN])
+def test_the_advice_for_a_map_works_during_an_upgrade(config: ClusterConfig, monkeypatch, level) -> None:
+    module = "connserver.admin.host.checks.check"
+    monkeypatch.setattr(f"{module}.plugin_problem", lambda *_, **__: "pass solid={'Rocks': True}")
+    monkeypatch.setattr(f"{module}.stored_feature_level", lambda folders: level)
+    with pytest.raises(ConfigError, match="pass solid") as refusal:
+        examine(replace(config, plugins=(PluginConfig(path=config.file.parent),)))
+    assert ("collision=" in str(refusal.value)) == (level == OLDEST)
 
 
 @pytest.mark.slow
