@@ -27,8 +27,9 @@ def summarize_map(world: WorldKind, name: str, source: str) -> str:
     tiles = world.declared.named_maps[name]
     survey = tiles.contents.survey or Survey()
     kinds = kinds_by_mark(world.kinds)
-    quoted = {text.lower() for text in re.findall(r"(?<=[\"'])[^\"'\n]+(?=[\"'])", source)}
-    used = {"", START, "solid", "collides", "opaque", *kinds, *quoted}
+    quoted = set(re.findall(r"(?<=[\"'])[^\"'\n]+(?=[\"'])", source))
+    marks = {"", START, *kinds}
+    used = {"solid", "collides", "opaque", *marks, *map(str.lower, quoted)}
     spawns = Counter(mark for mark in map(mark_of, tiles.objects) if mark in kinds)
     layers = [layer for layer, count in survey.solid_by_layer.items() if count or layer in tiles.layers]
     classes = {item.type or item.name for item in tiles.objects if item not in survey.solid_objects}
@@ -46,7 +47,7 @@ def summarize_map(world: WorldKind, name: str, source: str) -> str:
         "spawn points": [f"{kind} {count}" for kind, count in spawns.items()],
         "unreachable areas": sorted({item.type or item.name or item.layer for item in survey.buried}),
         "unused layers": [each for each, _ in counts if each not in layers and each.lower() not in used],
-        "unused classes and names": sorted(each for each in classes if each.lower() not in used),
+        "unused classes and names": sorted(each for each in classes - quoted if each.lower() not in marks),
         "unused tile classes": [each for each in survey.tile_classes if each.lower() not in used],
         "unused properties": sorted(each for each in properties if each.lower() not in used),
     }
@@ -107,13 +108,16 @@ def find_losses(world: WorldKind, tiles: TileMap, source: str) -> Iterator[str]:
 
 def _failing_comparisons(objects: list[MapObject], source: str) -> Iterator[str]:
     """Yield the objects that the code evidently means when it compares a `type` or `name`, but misses."""
-    for attribute, compared in _comparisons(source) if objects else ():
+    comparisons = _comparisons(source) if objects else []
+    pairs = {(attribute, compared) for _, attribute, compared in comparisons}
+    missed = [item for item in objects if pairs.isdisjoint({("type", item.type), ("name", item.name)})]
+    for subject, attribute, compared in comparisons:
         matches = [item for item in objects if getattr(item, attribute) == compared]
-        if matches and attribute == "type" and suggests("door", compared) and not any(map(is_area, matches)):
+        if matches and subject == "area" and not any(map(is_area, matches)) and suggests("door", compared):
             yield f"nobody can enter object {matches[0].id} ({compared}); draw it as a rectangle"
-        for item in () if matches else objects:
+        for item in () if matches else missed:
             spelling = getattr(item, attribute)
-            if (spelling or item.name).lower() == compared.lower():
+            if (spelling or item.name).strip().lower() == compared.lower():
                 yield (
                     f"the code compares `{attribute}` with {compared!r}, but object {item.id} has "
                     f"{spelling!r}; set its {'class' if attribute == 'type' else 'name'} to {compared!r}"
@@ -121,21 +125,22 @@ def _failing_comparisons(objects: list[MapObject], source: str) -> Iterator[str]
 
 
 @lru_cache(maxsize=8)  # every `TestWorld` loads the same files again
-def _comparisons(source: str) -> list[tuple[str, str]]:
-    """Return each string with which `==`, `in` or `match` compares a `type` or `name`, after that word."""
-    pairs = set()
+def _comparisons(source: str) -> list[tuple[str, str, str]]:
+    """Return ("area", "type", "door") for `area.type == "door"`; likewise for `name`, `in` and `match`."""
+    comparisons = set()
     with suppress(SyntaxError):  # a test has edited a file since its import
         for node in ast.walk(ast.parse(source)):
             match node:
-                case ast.Compare(ast.Attribute(attr="type" | "name" as attribute), _, [operand]):
+                case ast.Compare(ast.Attribute(subject, "type" | "name" as attribute), _, [operand]):
                     parts: list[ast.AST] = getattr(operand, "elts", [operand])
-                case ast.Match(ast.Attribute(attr="type" | "name" as attribute), cases):
+                case ast.Match(ast.Attribute(subject, "type" | "name" as attribute), cases):
                     parts = [part for case in cases for part in ast.walk(case.pattern)]
                 case _:
                     continue
             constants = [part.value for part in parts if isinstance(part, ast.Constant)]
-            pairs |= {(attribute, text) for text in constants if isinstance(text, str) and text}
-    return sorted(pairs)
+            texts = [each for each in constants if isinstance(each, str) and each]
+            comparisons |= {(ast.unparse(subject), attribute, text) for text in texts}
+    return sorted(comparisons)
 
 
 def find_new_meanings(world: WorldKind, tiles: TileMap) -> Iterator[str]:

@@ -25,7 +25,9 @@ world = World(plugin, "land", TileMap.load(Path(__file__).with_name("land.tmx"),
 @world.avatar("hero")
 class Hero(Avatar):
     def on_enter_area(self, ctx: Context, area: MapObject) -> None:
-        assert area.type == "trap" or area.type in ("portal", "lava")
+        assert area.type == "trap" or area.type in ("portal", "lava", "Pit", "pit", "exit")
+        assert area.name == "exit" or "moat" in self.tiles.layers
+        assert [each for each in self.tiles.objects if each.type == "warp"]
         match area.name:
             case "south":
                 ctx.log.info("wolf")
@@ -150,6 +152,7 @@ def test_an_evident_loss_is_refused_unless_it_is_meant_or_stored(tmp_path: Path,
         tiles("stone walls", 0) + tiles("collision", 0),
         tiles("walls", 0) + objects("a", box('type="door"', solid=1), box('type="torch"')),
         BARREL + objects("a", box('type="Wolf" gid="2"', y=1), box('name="enemy spawn"')),
+        BARREL + objects("a", box('type="Pit"'), box('name="exit"'), box('type="warp"', w=0, h=0)),
     ],
 )
 def test_what_is_not_lost_loads(tmp_path: Path, body: str) -> None:
@@ -201,6 +204,7 @@ def test_a_stored_map_does_not_change_its_meaning_unnoticed(tmp_path: Path) -> N
 
 def test_the_summary(tmp_path: Path) -> None:
     things = objects("things", box('type="trap"', 3, 3, bait=1), box('type="torch"', 5))
+    things += objects("water", box('type="Moat"', y=4))
     unused = objects("notes", *(box(f'name="n{number:02}"', y=4) for number in range(30)))
     table = build(tmp_path, tiles("ground", 0) + BARREL + tiles("walls", 4, 5) + SPELLINGS + things + unused)
     assert table.map_summaries[0].splitlines() == [
@@ -210,7 +214,7 @@ def test_the_summary(tmp_path: Path) -> None:
         "  spawn points: wolf 2",
         "  unreachable areas: torch",
         "  unused layers: notes",
-        f"  unused classes and names: {', '.join(f'n{number:02}' for number in range(20))} and 12 more",
+        f"  unused classes and names: Moat, {', '.join(f'n{number:02}' for number in range(19))} and 13 more",
         "  unused tile classes: rock",
         "  unused properties: bait, ge_collide",
     ]
