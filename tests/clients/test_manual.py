@@ -76,6 +76,7 @@ def test_javascript_and_typescript(game: Game, tmp_path: Path) -> None:
             modules[f"{name}.js"] = "".join(scripts)
     options = {
         "checkJs": True,
+        "strict": False,  # the examples in JavaScript have no annotations
         "noEmit": True,
         "skipLibCheck": True,
         "target": "es2022",

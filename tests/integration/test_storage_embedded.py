@@ -372,6 +372,7 @@ NAMELESS = 23_456
 
 
 @as_root
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # pytest-xdist has a thread
 @pytest.mark.parametrize("uid", [pwd.getpwnam("nobody").pw_uid, NAMELESS])
 def test_a_non_root_user_runs_the_server_as_itself(new_state: Path, uid: int) -> None:
     """Runs in a forked child that drops root, because that user may be unable to execute our interpreter."""

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.integration
 
 STATUS_KEYS = {
     "nodes": {"name", "state", "incarnation"},
-    "processes": {"node", "role", "name", "pid", "state", "restarts", "endpoint"},
+    "processes": {"node", "role", "name", "pid", "state", "restarts", "crashes", "endpoint"},
     "gateways": {"node", "endpoint", "clients", "busy_percent"},
     "groups": {
         "id",
