@@ -35,6 +35,7 @@ STATUS_KEYS = {
         "moving_to",
         "busy_percent",
         "waits",
+        "players_online",
     },
 }
 
