@@ -225,7 +225,6 @@ def test_a_cluster_of_an_older_release_upgrades_only_with_a_full_stop() -> None:
         assert {stored_feature_level([node.folder]) for node in world.nodes.values()} == {OLDEST}
 
 
-@pytest.mark.ci
 def test_states_work_during_and_after_an_upgrade(tmp_path: Path) -> None:
     game = plugin_folder(tmp_path / "game", "game", states.CASTLE)
     with running_last_release(tmp_path, game) as cluster, ExitStack() as stack:

@@ -23,7 +23,7 @@ SYSTEMS = {"this_system": {}, "without_linux_calls": {"PYTHONPATH": str(HERE / "
     "system",
     [
         "this_system",
-        pytest.param("without_linux_calls", marks=[pytest.mark.ci, pytest.mark.linux("it imitates macOS")]),
+        pytest.param("without_linux_calls", marks=pytest.mark.linux("it imitates macOS")),
     ],
 )
 def test_a_match_survives_the_loss_of_its_primary(system: str) -> None:
