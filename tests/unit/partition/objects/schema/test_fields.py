@@ -28,3 +28,9 @@ def test_an_invalid_value_is_named_with_its_place(value: Any, message: str) -> N
 def test_an_oversized_integer_in_a_union_is_refused_for_its_size() -> None:
     with pytest.raises(ValueError, match="must be integer or None, not an integer beyond"):
         field_type(int | None).check(2**53)
+
+
+@pytest.mark.parametrize("unit", ["x", b"x"])
+def test_a_string_that_no_object_can_hold_is_refused_by_its_length(unit: str | bytes) -> None:
+    with pytest.raises(ValueError, match="has a length of 1048577"):
+        field_type(type(unit)).check(unit * 1048577)
