@@ -113,9 +113,12 @@ def _failing_comparisons(objects: list[MapObject], source: str) -> Iterator[str]
     missed = [item for item in objects if pairs.isdisjoint({("type", item.type), ("name", item.name)})]
     for subject, attribute, compared in comparisons:
         matches = [item for item in objects if getattr(item, attribute) == compared]
-        if matches and subject == "area" and not any(map(is_area, matches)) and suggests("door", compared):
-            yield f"nobody can enter object {matches[0].id} ({compared}); draw it as a rectangle"
-        for item in () if matches else missed:
+        if matches:
+            is_door = subject == "area" and suggests("door", compared)
+            if is_door and not any(map(is_area, matches)):
+                yield f"nobody can enter object {matches[0].id} ({compared}); draw it as a rectangle"
+            continue
+        for item in missed:
             spelling = getattr(item, attribute)
             if (spelling or item.name).strip().lower() == compared.lower():
                 yield (
