@@ -10,7 +10,7 @@ def refuse_retired_peers(config: ClusterConfig) -> None:
     """Raise ClusterError if other machines are running the cluster at a retired level."""
     if is_one_machine(config.nodes):
         return
-    stored = _stored_level(config)
+    stored = host_level(config)
     if stored is not None and stored >= OLDEST:
         return  # the cluster's level never falls
     # A node without data asks too: it may be a container that has lost its volume.
@@ -23,7 +23,7 @@ def refuse_retired_peers(config: ClusterConfig) -> None:
 
 def no_way_back(config: ClusterConfig) -> str:
     """Return a warning if a start raises the feature level of this host's nodes; else ""."""
-    stored = _stored_level(config)
+    stored = host_level(config)
     if stored is None or stored >= OLDEST:
         return ""
     return (
@@ -32,6 +32,7 @@ def no_way_back(config: ClusterConfig) -> str:
     )
 
 
-def _stored_level(config: ClusterConfig) -> int | None:
+def host_level(config: ClusterConfig) -> int | None:
+    """Return the feature level that this host's nodes have stored, or None if they are new."""
     folder = config.local.state_dir / config.cluster.name
     return stored_feature_level(folder / node.name for node in config.host_nodes)

@@ -79,7 +79,7 @@ def test_another_name_is_noted_as_it_begins_a_new_world(config: ClusterConfig) -
 def test_the_advice_for_a_map_works_during_an_upgrade(config: ClusterConfig, monkeypatch, level) -> None:
     module = "connserver.admin.host.checks.check"
     monkeypatch.setattr(f"{module}.plugin_problem", lambda *_, **__: "pass solid={'Rocks': True}")
-    monkeypatch.setattr(f"{module}.stored_feature_level", lambda folders: level)
+    monkeypatch.setattr(f"{module}.host_level", lambda config: level)
     with pytest.raises(ConfigError, match="pass solid") as refusal:
         examine(replace(config, plugins=(PluginConfig(path=config.file.parent),)))
     assert ("collision=" in str(refusal.value)) == (level == OLDEST)
