@@ -11,9 +11,9 @@ COPY . .
 # The environment contains its own Python, from conda-forge.
 # Download the locked packages and verify their hashes, then install only those that the server and games need.
 RUN sh connserver/admin/deploy/environment.sh /opt/connserver \
-  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements.lock -d /packages \
-  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-world.lock -d /packages \
-  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-providers.lock -d /packages \
+  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements/base.lock -d /packages \
+  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements/world.lock -d /packages \
+  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements/providers.lock -d /packages \
   && /opt/connserver/bin/pip install -q --no-index --find-links=/packages '.[world,providers]' \
   && /opt/connserver/bin/python -m connserver.storage.fetch \
   && /opt/connserver/bin/cs-cluster rclone version

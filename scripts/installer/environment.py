@@ -25,7 +25,7 @@ class Environment:
         self._checksum = crc32(inputs + (clone / "pyproject.toml").read_bytes())
 
     def lock(self, extra: str | None = None) -> Path:
-        return self.clone / (f"requirements-{extra}.lock" if extra else "requirements.lock")
+        return self.clone / "requirements" / f"{extra or 'base'}.lock"
 
     def stamp(self, extra: str | None = None) -> Path:
         """The file that exists once the current lock file of ConnServer, or of an extra, is installed."""

@@ -48,7 +48,7 @@ def test_a_failed_download_names_the_remedy_and_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     download = [server_environment() / "bin/pip", "download", "-q", "-d", tmp_path / "wheels"]
-    lines = (ROOT / "requirements.lock").read_text().splitlines()
+    lines = (ROOT / "requirements/base.lock").read_text().splitlines()
     pin = next(line for line in lines if line.startswith("py-rattler==")).split()[0]
     subprocess.run([*download, pin], check=True)
     monkeypatch.setenv("PIP_NO_INDEX", "1")

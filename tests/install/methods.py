@@ -94,7 +94,13 @@ def with_pip(source: str | Path, python: str, directory: Path) -> Installation:
     environment = directory / "env"
     run(python, "-m", "venv", environment, cwd=directory)
     # As the manual says for an older glibc; otherwise pip would compile it.
-    run(environment / "bin" / "python", "-I", ROOT / ORJSON_SCRIPT, ROOT / "requirements.lock", cwd=directory)
+    run(
+        environment / "bin" / "python",
+        "-I",
+        ROOT / ORJSON_SCRIPT,
+        ROOT / "requirements/base.lock",
+        cwd=directory,
+    )
     run(environment / "bin" / "pip", "install", "-q", source, cwd=directory)
     return Installation(environment, environment / "bin" / "cs-cluster")
 

@@ -31,7 +31,7 @@ def test_a_failure_names_its_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offered: str, is_online: bool, message: str
 ) -> None:
     lock = f"fast-dice==1.0 ; python_version > '3' --hash=sha256:{'0' * 64}"
-    write_files(tmp_path, {"pyproject.toml": "", "requirements.lock": lock})
+    write_files(tmp_path, {"pyproject.toml": "", "requirements/base.lock": lock})
     write_files(tmp_path, {"index/fast-dice/index.html": f'<a href="{offered}">{offered}</a>'})
     for name in [name for name in os.environ if name.startswith("PIP_")]:
         monkeypatch.delenv(name)

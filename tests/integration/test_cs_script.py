@@ -28,11 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TREE = (
     "cs",
     "pyproject.toml",
-    "requirements.lock",
-    "requirements-debug.lock",
-    "requirements-dev.lock",
-    "requirements-providers.lock",
-    "requirements-world.lock",
+    "requirements",
     "README.md",
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -83,8 +79,9 @@ class Tree:
         self.tools = folder / "tools"
         self.root.mkdir()
         self.tools.mkdir()
-        for name in ("cs", "pyproject.toml", *(path.name for path in ROOT.glob("requirements*.lock"))):
+        for name in ("cs", "pyproject.toml"):
             shutil.copy(ROOT / name, self.root / name)
+        shutil.copytree(ROOT / "requirements", self.root / "requirements")
         (self.root / "scripts").symlink_to(ROOT / "scripts")
         python = self.tools / "fake-python"
         python.write_text(
@@ -174,7 +171,7 @@ def test_only_the_first_call_installs(tree: Tree) -> None:
 def test_packages_are_checked_by_the_hashes_of_the_lock_file(tree: Tree) -> None:
     tree.run("status")
     calls = (tree.tools / "calls").read_text().splitlines()
-    assert any("--require-hashes" in call and "requirements.lock" in call for call in calls)
+    assert any("--require-hashes" in call and "requirements/base.lock" in call for call in calls)
 
 
 def test_relative_paths_resolve_against_the_working_directory(tree: Tree, tmp_path: Path) -> None:
@@ -195,7 +192,7 @@ def test_test_in_a_game_runs_the_games_tests(tree: Tree) -> None:
     (game / "cluster.toml").touch()
     (tree.root / "cluster.toml").touch()
     assert tree.run("test", "-x", cwd=game)[1].splitlines() == [str(game), "test", "-x"]
-    assert not tree.calls("requirements-dev.lock")
+    assert not tree.calls("requirements/dev.lock")
     assert tree.run("test")[1].splitlines() == [str(tree.root), "-m", "pytest"]
 
 
@@ -219,7 +216,7 @@ def test_the_extra_of_a_game_survives_a_new_installation(tree: Tree) -> None:
     write_files(tree.root / ".venv", {".world": "", ".made-1-2": ""})  # as version 0.5 left them
     assert tree.run("test")[0] == tree.run("status")[0] == 0
     assert tree.run("--install-world") == (0, "", "cs: connserver[world] is installed\n")
-    assert (tree.calls("requirements-world.lock"), tree.calls("-m venv")) == (1, 1)
+    assert (tree.calls("requirements/world.lock"), tree.calls("-m venv")) == (1, 1)
 
 
 def test_libraries_are_compiled_only_on_request(tree: Tree) -> None:
@@ -261,15 +258,15 @@ def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:
     tree.run("status")
     running = tree.pretend_to_run()
     try:
-        assert "requirements-dev.lock" not in (tree.tools / "calls").read_text()
+        assert "requirements/dev.lock" not in (tree.tools / "calls").read_text()
         for _ in range(2):
             status, _, errors = tree.run("test")
             assert status == 0, errors
-            assert tree.calls("requirements-dev.lock") == 1
-        with (tree.root / "requirements-dev.lock").open("a") as lock:
+            assert tree.calls("requirements/dev.lock") == 1
+        with (tree.root / "requirements/dev.lock").open("a") as lock:
             lock.write("# changed\n")
         assert tree.run("status")[0] == tree.run("test")[0] == 0
-        assert (tree.calls("requirements-dev.lock"), tree.calls("-m venv")) == (2, 1)
+        assert (tree.calls("requirements/dev.lock"), tree.calls("-m venv")) == (2, 1)
     finally:
         running.kill()
         running.communicate()
@@ -282,7 +279,7 @@ def test_bytecode_is_cached(tree: Tree) -> None:
     assert tree.run("status", PYTHONDONTWRITEBYTECODE="1") == (0, "kept\n", "")
 
 
-@pytest.mark.parametrize("name", ["requirements.lock", "pyproject.toml"])
+@pytest.mark.parametrize("name", ["requirements/base.lock", "pyproject.toml"])
 def test_a_changed_lock_file_triggers_a_reinstall(tree: Tree, name: str) -> None:
     before = (tree.root / name).read_text()
     tree.run("status")
@@ -310,7 +307,7 @@ def test_a_deleted_python_triggers_a_reinstall(tree: Tree) -> None:
 
 def test_a_cluster_can_be_stopped_if_the_installation_fails(tree: Tree) -> None:
     tree.run("status")
-    (tree.root / "requirements.lock").write_text("# changed\n")
+    (tree.root / "requirements/base.lock").write_text("# changed\n")
     (tree.tools / "pip-fails").touch()
     assert tree.run("--cluster", "cluster.toml", "down")[0] == 0
     assert tree.calls("-m venv") == 1
@@ -320,7 +317,7 @@ def test_a_cluster_can_be_stopped_if_the_installation_fails(tree: Tree) -> None:
 @pytest.mark.linux("elsewhere a cluster is recognized by the libraries that it has loaded")
 def test_the_files_of_a_running_cluster_are_not_replaced(tree: Tree) -> None:
     tree.run("status")
-    with (tree.root / "requirements.lock").open("a") as lock:
+    with (tree.root / "requirements/base.lock").open("a") as lock:
         lock.write("# changed\n")
     running = tree.pretend_to_run()
     try:
@@ -379,7 +376,7 @@ def test_a_failed_install_is_retried(tree: Tree) -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_an_interrupted_install_is_retried(tree: Tree, number: signal.Signals) -> None:
     tree.run("status")
-    with (tree.root / "requirements.lock").open("a") as lock:
+    with (tree.root / "requirements/base.lock").open("a") as lock:
         lock.write("# changed\n")
     pipe = tree.hang_pip()
     process = tree.start("status")
@@ -389,7 +386,7 @@ def test_an_interrupted_install_is_retried(tree: Tree, number: signal.Signals) -
         process.communicate(timeout=WAIT_S)
     assert process.returncode != 0
     pipe.unlink()
-    shutil.copy(ROOT / "requirements.lock", tree.root / "requirements.lock")
+    shutil.copy(ROOT / "requirements/base.lock", tree.root / "requirements/base.lock")
     assert tree.run("status")[0] == 0
     assert tree.calls("-m venv") == 3, "the environment from before the interrupted call was used again"
 
@@ -490,7 +487,7 @@ def check_installation(root: Path, elsewhere: Path) -> None:
     """The lock file has everything that the packages need, and the source tree is installed."""
     python = root / ".venv/bin/python"
     check = subprocess.run([python, "-m", "pip", "check"], capture_output=True, text=True, timeout=240)
-    assert not check.returncode, f"requirements.lock is not complete:\n{check.stdout}"
+    assert not check.returncode, f"requirements/base.lock is not complete:\n{check.stdout}"
     where = subprocess.run(
         [python, "-P", "-c", "import connserver; print(connserver.__file__)"],
         cwd=elsewhere,

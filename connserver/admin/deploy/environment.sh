@@ -1,12 +1,12 @@
 # Creates a virtual environment that contains its own Python, from conda-forge, on Debian or Ubuntu:
 #   environment.sh DIRECTORY [LOCK]
-# LOCK is one of the requirements*.lock files. Nothing but the environment uses this Python, so it never changes under a
+# LOCK is one of the files in requirements/. Nothing but the environment uses this Python, so it never changes under a
 # running service, and is deleted with the environment.
 set -eu
 umask 022
 here=$(dirname "$0")
 environment=$(realpath -m "$1")
-lock=${2:-$here/../../../requirements.lock}
+lock=${2:-$here/../../../requirements/base.lock}
 python=$environment/python
 bootstrap=$environment/bootstrap
 

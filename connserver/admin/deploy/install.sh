@@ -65,10 +65,10 @@ install_connserver() {
   echo "  downloading Python"
   quietly /usr/bin/python3 -m zipfile -e "$upload"/connserver-*.whl "$upload/source" || return
   quietly sh "$upload/source/connserver/admin/deploy/environment.sh" "$environment" \
-    "$upload/requirements-world.lock" || return
+    "$upload/world.lock" || return
   set -- "$environment/bin/pip" install --disable-pip-version-check --prefer-binary --no-compile --no-deps
   {
-    "$@" --require-hashes -r "$upload/requirements-world.lock" -r "$upload/requirements-providers.lock" 2>&1 &&
+    "$@" --require-hashes -r "$upload/world.lock" -r "$upload/providers.lock" 2>&1 &&
       "$@" --quiet "$upload"/connserver-*.whl 2>&1
     echo $? >"$upload/pip-status"
   } | tee "$upload/output" | summarize_pip

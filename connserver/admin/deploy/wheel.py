@@ -25,14 +25,14 @@ from connserver.plugin.requirements import applies
 PACKAGES: Final = ("connserver", "gateway", "gossip", "partition")
 MODULES: Final = ("connserver_plugins.py",)
 WHEEL_NAME: Final = f"connserver-{connserver.__version__}-py3-none-any.whl"
-LOCKS: Final = ("requirements-world.lock", "requirements-providers.lock")
+LOCKS: Final = ("world.lock", "providers.lock")
 _INFO: Final = f"connserver-{connserver.__version__}.dist-info"
 
 
 def lock_files() -> dict[str, bytes]:
-    """The locks of a server's libraries. A wheel has them in this package, and a clone at its top."""
+    """The locks of a server's libraries. A wheel has them in this package, a clone in requirements/."""
     here = Path(__file__).parent
-    folder = here if (here / LOCKS[0]).exists() else Path(connserver.__file__).parents[1]
+    folder = here if (here / LOCKS[0]).exists() else Path(connserver.__file__).parents[1] / "requirements"
     return {name: (folder / name).read_bytes() for name in LOCKS}
 
 

@@ -11,8 +11,8 @@ from scripts.installer.environment import Environment
 def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Environment:
     """The environment of an empty clone, which is the working directory."""
     clone = tmp_path / "Zoë & [co]"
-    clone.mkdir()
-    for name in ("pyproject.toml", "requirements.lock", "cluster.toml"):
+    (clone / "requirements").mkdir(parents=True)
+    for name in ("pyproject.toml", "requirements/base.lock", "cluster.toml"):
         (clone / name).touch()
     monkeypatch.chdir(clone)
     for name in ("CS_CLUSTER", "PYTHON"):
