@@ -36,6 +36,9 @@ def home_url(tmp_path_factory: pytest.TempPathFactory) -> str:
     ("query", "best_page"),
     [
         ("leaderboard", "docs/seasons.html"),
+        ("plugins", "docs/plugins.html"),
+        ("upgrade", "docs/upgrades.html"),
+        ("https", "docs/servers.html"),
         ("failover", "docs/operations.html"),
         ("adding nodes", "docs/several-machines.html"),
         ("ctx.objects.create_named", "docs/reference/api.html"),

@@ -9,9 +9,12 @@ const EXCERPT_CHARS = 220;
 const WORD = /[\p{L}\p{N}]+/gu;
 /* Pages about internals, and the reference, rank below guides that contain the same words. */
 const WEIGHTS = [
-  [/^(ARCHITECTURE|CHANGELOG|CONTRIBUTING|docs\/internals\/)/, 0.3],
-  [/^docs\/reference\//, 0.6],
+  [/^(ARCHITECTURE|CHANGELOG|CONTRIBUTING|docs\/internals\/)/, 0.2],
+  [/^docs\/reference\//, 0.4],
 ];
+/* A page about the whole query ranks above any section of another page. */
+const TOPIC_SCORE = 10;
+const OTHER_FORM_WEIGHT = 0.5;
 const STOP_WORDS = new Set(
   "a an and are as at be by can do does for how i if in is it my of on or that the this to what with".split(" "),
 );
@@ -35,28 +38,35 @@ const stemOf = (word) => {
 
 const matches = (term, word) => (term.length > 2 && word.startsWith(term)) || stemOf(word) === stemOf(term);
 
+/* The words of a page's title and file name, which its first section stands for. */
+const topicOf = (page, url) => (url.includes("#") ? [] : wordsOf(`${page} ${url.match(/[^/]*(?=\.html)/)}`));
+
 const sections = SECTIONS.map(([page, url, heading, text]) => ({
   page,
   url,
   heading,
   text,
-  words: { page: wordsOf(page), heading: wordsOf(heading), text: wordsOf(text) },
+  words: { page: wordsOf(page), heading: wordsOf(heading), text: wordsOf(text), topic: topicOf(page, url) },
   weight: WEIGHTS.find(([pattern]) => pattern.test(url))?.[1] ?? 1,
 }));
 
+/* Counts a term's occurrences. Other forms of it count less, so that "Tiled" is not "tiles". */
+const countOf = (term, words) =>
+  words.reduce((sum, word) => sum + (word === term ? 1 : OTHER_FORM_WEIGHT * matches(term, word)), 0);
+
 /* Returns 0 if the term does not occur. Headings count most, and repetition in the text has diminishing returns. */
-const scoreOf = (term, { page, heading, text }) => {
-  const countIn = (words) => words.filter((word) => matches(term, word)).length;
-  const count = countIn(text);
-  const headingScore = (4 * countIn(heading)) / Math.sqrt(heading.length || 1);
-  return headingScore + countIn(page) + (2 * count) / (count + 1 + text.length / 100);
+const scoreOf = (term, { topic, page, heading, text }) => {
+  const count = countOf(term, text);
+  const headingScore = (4 * countOf(term, heading)) / Math.sqrt(heading.length || 1);
+  return headingScore + countOf(term, [...page, ...topic]) + (2 * count) / (count + 1 + text.length / 100);
 };
 
 /* Returns the sections that contain the most terms, best first. */
 const search = (terms) => {
   const scored = sections.map((section) => {
     const scores = terms.map((term) => scoreOf(term, section.words));
-    const total = scores.reduce((sum, score) => sum + score, 0);
+    const isTopic = terms.every((term) => countOf(term, section.words.topic));
+    const total = scores.reduce((sum, score) => sum + score, isTopic ? TOPIC_SCORE * terms.length : 0);
     return { section, matched: scores.filter(Boolean).length, score: section.weight * total };
   });
   const mostMatched = Math.max(1, ...scored.map(({ matched }) => matched));
