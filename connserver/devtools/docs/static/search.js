@@ -61,13 +61,14 @@ const scoreOf = (term, { topic, page, heading, text }) => {
   return headingScore + countOf(term, [...page, ...topic]) + (2 * count) / (count + 1 + text.length / 100);
 };
 
-/* Returns the sections that contain the most terms, best first. */
-const search = (terms) => {
+/* Returns the sections that contain the most terms, best first. A name from code is looked up in the reference. */
+const search = (terms, isName) => {
   const scored = sections.map((section) => {
     const scores = terms.map((term) => scoreOf(term, section.words));
     const isTopic = terms.every((term) => countOf(term, section.words.topic));
     const total = scores.reduce((sum, score) => sum + score, isTopic ? TOPIC_SCORE * terms.length : 0);
-    return { section, matched: scores.filter(Boolean).length, score: section.weight * total };
+    const weight = isName && section.url.startsWith("docs/reference/") ? 1 : section.weight;
+    return { section, matched: scores.filter(Boolean).length, score: weight * total };
   });
   const mostMatched = Math.max(1, ...scored.map(({ matched }) => matched));
   return scored
@@ -103,7 +104,7 @@ const showResults = (query) => {
   const words = wordsOf(query);
   const significant = words.filter((word) => !STOP_WORDS.has(word));
   const terms = significant.length ? significant : words;
-  const results = search(terms);
+  const results = search(terms, /\w[._]\w/.test(query));
   const items = results.slice(0, MAX_RESULTS).map(({ page, url, heading, text }) => {
     const title = heading === page ? page : `${page} › ${heading}`;
     return element("li", {}, element("a", { href: url }, title), excerptOf(terms, text));
