@@ -50,7 +50,8 @@ def _parse_json_objects(context: click.Context, parameter: click.Parameter, valu
     "loads",
     type=click.Choice(BUILT_IN),
     multiple=True,
-    help="Built-in workload to run. Repeatable. Default: all of them, or none with --method or --script.",
+    help="Built-in workload to run: requests that change nothing (echo), messages to rooms, stored writes "
+    "(commits), or logins. Repeatable. Default: all of them, or none with --method or --script.",
 )
 @click.option(
     "--script",
