@@ -39,7 +39,11 @@ class BackupSource(NamedTuple):
 def backup_source(
     request: RestoreRequest, cluster_file: Path, progress: Progress, *, dry_run: bool
 ) -> Iterator[BackupSource]:
-    """Yield what to restore. A missing cluster.toml is written from it, with the plugins and web files."""
+    """Yield what to restore. A missing cluster.toml is written from it, with the plugins and web files.
+
+    The server downloads from a remote if cluster.toml has an `rclone_config_file`. Otherwise this computer
+    does.
+    """
     config = load_for_other_host(cluster_file) if cluster_file.exists() else None
     if config is None and dry_run:
         raise ClusterError(
