@@ -51,7 +51,7 @@ def _workers(node: str, workers: WorkerProcesses, now: float) -> Iterable[Alert]
         name, first = worker_name(node, group), workers.attached[group]
         text = (
             f"A second {name} process (pid {worker.pid}) is waiting because the first (pid {first.pid}) is "
-            f"still running. It takes over when the first one exits. If that hangs, run `kill -9 {first.pid}`."
+            f"still running. It takes over when the first one exits. If it hangs, run `kill -9 {first.pid}`."
         )
         yield Alert("process-waits", f"process:{name}", text)
 
