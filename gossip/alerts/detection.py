@@ -257,8 +257,8 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
             text = (
                 f"The worker of group {row.group} on {name} has used three quarters of its memory limit of "
                 f"{row.filling_mb} MiB. If the objects in use do not fit, it unloads and reloads them, which "
-                "makes handlers slow. Raise `worker_memory_mb` in `[limits]` on all nodes, or delete "
-                "objects, before calls are rejected."
+                "makes handlers slow. Raise `worker_memory_mb` in `[limits]` on all nodes and run "
+                "`cs-cluster apply`, or delete objects, before calls are rejected."
             )
             yield Alert("worker-filling", f"group:{row.group}", text)
 

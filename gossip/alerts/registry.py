@@ -22,7 +22,7 @@ SEVERITIES: Final[dict[AlertName, SeverityName]] = {
     **dict.fromkeys(get_args(CriticalAlertName), CRITICAL),
     **dict.fromkeys(get_args(WarningAlertName), WARNING),
 }
-"""All alerts by name. docs/reference/alerts.md says what to do about each."""
+"""All alerts by name. docs/reference/alerts.md says when each begins."""
 
 AFTER_S: Final[dict[AlertName, float]] = {
     "game-down": 10.0,
