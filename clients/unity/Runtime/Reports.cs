@@ -7,7 +7,7 @@ namespace ConnServer
     {
         public readonly string Sender;
         public readonly Map Fields;
-        /// <summary>The room's sequence number, which increases by one with each message.</summary>
+        /// <summary>The room's sequence number, which skips events that were sent to other members.</summary>
         public readonly long Seq;
 
         internal RoomMessage(string sender, Map fields, long seq)
