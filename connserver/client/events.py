@@ -35,8 +35,7 @@ class Loss(Enum):
 class DirectEvent:
     """An event sent to this user only, for example with `ctx.tell`.
 
-    `name` is the event's name and `fields` its payload. `number` is a sequence number that increases by one
-    with each event, or 0 if the event is unnumbered.
+    `number` increases by one with each event, and is 0 if the event is unnumbered.
 
     Example:
 
@@ -82,8 +81,8 @@ class LoggedInAgain:
 class TurnedAway:
     """The game's gate has turned the client away. It is passed to the client's `on_turned_away`.
 
-    `code` is a string chosen by the plugin, such as `maintenance` or `outdated`, and `reason` is for the
-    player. `retries` is true if the client tries again by itself, and false if it has ended.
+    The plugin chooses the `code`, such as `maintenance`, and `reason` is for the player. `retries` is true if
+    the client tries again by itself, and false if it has ended.
 
     Example:
 
@@ -103,8 +102,8 @@ class TurnedAway:
 class RoomMessage:
     """An ordered message broadcast in a room.
 
-    `seq` is the room's sequence number, which increases by one with each message. `sender` is a user name,
-    and `fields` is the payload.
+    `seq` is the room's sequence number. It increases, but skips the events that were sent only to other
+    members. `sender` is a user name.
 
     Example:
 
@@ -206,9 +205,8 @@ class RoomLeft:
 
 @dataclass(frozen=True, slots=True)
 class SharedChange:
-    """A change to a shared field or to one of its entries, passed to `Room.on` and `Client.on` listeners.
+    """A change to a shared `field` or to one of its entries, passed to `on` listeners.
 
-    * `field`: the name of the field.
     * `key`: the key of the entry if the field is a dict, otherwise None.
     * `value`, `old`: copies of the new and the previous value, or None if there is none.
     * `time`: for fast fields, the time on the cluster's clock in Unix seconds; otherwise 0.
@@ -253,7 +251,7 @@ Example:
                 print("the room is closed")
 """
 Event: TypeAlias = ClientEvent | RoomEvent
-"""Any event that a client delivers: a `ClientEvent` or a `RoomEvent`.
+"""Any event that a client delivers.
 
 Example:
 

@@ -93,7 +93,7 @@ class Room(Shares[S]):
 
     @property
     def shared(self) -> S:
-        """The room's shared state, by field name. It is kept up to date automatically; do not modify it."""
+        """The room's shared state, by field name. It stays up to date; do not modify it."""
         if not self._mirrors_values:
             self._mirrors_values = True
             self._change(
@@ -102,11 +102,10 @@ class Room(Shares[S]):
         return super().shared
 
     def events(self) -> Stream[RoomEvent]:
-        """Return an async iterator over the room's events.
+        """Return an async iterator over the room's events, with its messages in order.
 
-        It yields `RoomMessage` (in order), `RoomGap`, `RoomChange`, `RoomLost` and `RoomLeft`. Only one task
-        can read it at a time. Iteration stops when the client leaves or is removed from the room, and raises
-        `SessionOver` if the session ends.
+        Only one task can read it at a time. Iteration stops when the client leaves or is removed from the
+        room, and raises `SessionOver` if the session ends.
         """
         return self.stream
 
@@ -123,8 +122,7 @@ class Room(Shares[S]):
     async def call(self, method: str, /, **fields: Value) -> Message:
         """Call a room method declared with `@method`, and return the fields of its result.
 
-        If the client is no longer in the room, raises `ClientError` with the error `forbidden` and the
-        reason.
+        Once the client is out of the room, it raises `ClientError` with `forbidden` and the reason.
         """
         return await self._request(method, fields)
 

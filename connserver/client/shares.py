@@ -38,14 +38,14 @@ class Shares(Generic[S]):
 
     @property
     def shared(self) -> S:
-        """The shared state, by field name. It is kept up to date automatically; do not modify it."""
+        """The shared state, by field name. It stays up to date; do not modify it."""
         return cast(S, self._shared)
 
     def on(self, field: str, tell: Callable[[SharedChange], object]) -> Callable[[], None]:
         """Subscribe to changes of a shared field, and return a function that unsubscribes.
 
-        The listener `tell` is called immediately for the current contents, and then on every change. For a
-        dict field, it is called once per changed entry.
+        `tell` is called at once for the current contents, and then on every change. For a dict field, it is
+        called once per changed entry.
         """
         shared = cast(Message, self.shared)
         listeners = self._listeners.setdefault(field, [])
@@ -164,7 +164,7 @@ class Shares(Generic[S]):
 
 
 class SharedState(Shares[S]):
-    """The client's copy of the shared fields of one of the game's states, from `Client.game_state`.
+    """The client's copy of a game state's shared fields, from `Client.game_state`.
 
     Example:
 

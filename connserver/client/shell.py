@@ -76,28 +76,26 @@ class Client(Shares[S]):
 
     * `gateways`: addresses, tried in turn: `host:port` (JSON lines over TCP), `tls://…`, `ws://…` or
       `wss://…`. `http://…` and `https://…` also mean WebSockets.
-    * `user`, `token`: the credentials sent with `login`. If `token` is a function, it is called for each
-      login, and an exception from it ends the client. It is also called to refresh the token shortly before
-      its roles expire; an exception at that point is only logged. The function can be `async`, so that a slow
-      one does not block the event loop.
-    * `keep`: the path of a file in which the client stores a generated device key, so that it logs in as the
-      same player every time without a name or token. If `user` is also given, the key is used for that user
-      from then on.
+    * `user`, `token`: the credentials sent with `login`. A `token` function is called for each login, and its
+      exceptions end the client. It is also called shortly before the token's roles expire, when exceptions
+      are only logged. Make a slow one `async`.
+    * `keep`: a file in which the client stores a generated device key, to log in as the same player without a
+      name or token. If `user` is also given, the key is used for that user from then on.
     * `encoding`: `"json"` or, over WebSockets, `"msgpack"`, which supports bytes.
     * `compact`: over WebSockets with JSON, receive fast fields as compact binary updates. Their floats have
       about seven significant digits; pass False if you need more.
     * `login_again`: when the session expires, log in again, rejoin the rooms and emit `LoggedInAgain`.
       Otherwise the client ends with `SessionExpired`.
-    * `patience_s`: how long to keep retrying a call that fails with `rate_limited`, `overloaded`,
-      `unavailable` or `timeout` before raising the error.
-    * `in_flight`: the maximum number of concurrent calls, at most 64. Further calls are queued.
+    * `patience_s`: how long to retry a call that fails with `rate_limited`, `overloaded`, `unavailable` or
+      `timeout`.
+    * `in_flight`: the limit on concurrent calls, at most 64. Further calls are queued.
     * `events`: the capacity of the queue of unread events, for each room and for the user.
     * `silence_s`: how long a connection can be silent before the client drops it. The default is
       [adaptive](clients.md#detecting-dead-connections).
     * `tls`: the TLS context for encrypted addresses.
     * `on_state`: called when the state becomes `READY`, `WAITING` (reconnecting; calls are queued) or `OVER`.
-    * `build`: the version of your client as a whole number, which plugins read as `ctx.build`.
-    * `on_turned_away`: called with a `TurnedAway` each time that the game's gate turns the client away.
+    * `build`: your client's version, which plugins read as `ctx.build`.
+    * `on_turned_away`: called each time that the game's gate refuses the client.
     * `on_waiting`: if set, the client waits in line while the game is full or busy. It is called with each
       new [place](clients.md#waiting-in-line).
 
@@ -216,7 +214,7 @@ class Client(Shares[S]):
     # --- login and logout -----------------------------------------------------------------------------------
 
     async def open(self, timeout_s: float | None = None) -> Self:
-        """Connect and log in. `async with` calls this automatically.
+        """Connect and log in, as `async with` does.
 
         `timeout_s` defaults to 5 s per address, with a minimum of 10 s. Raises `Unreachable` if no gateway
         accepts the client in time, and `ClientError` if the login is rejected. Exceptions from the `token`
@@ -386,9 +384,9 @@ class Client(Shares[S]):
     def join(self, room: str, *, history: int = 0, **fields: Value) -> Coroutine[Any, Any, Room[Any]]:
         """Join a room. Await the result to get the `Room`.
 
-        The room's last `history` messages (at most 256) are replayed first in `Room.events`. If `room` names
-        a room kind declared by a plugin, the result is the room that matchmaking found, with its shared state
-        loaded. `fields` are passed to the plugin.
+        The room's last `history` messages (at most 256) are replayed first in `Room.events`. For a room kind,
+        the result is the room that matchmaking found, with its shared state loaded. `fields` are passed to
+        the plugin.
         """
         self._joins_called += 1
         return self._join(self._joins_called, {**fields, "room": room, "history": history})
@@ -428,7 +426,7 @@ class Client(Shares[S]):
         return await self._worlds.join(composed(name), self.join, chunks=chunks)
 
     def room(self, name: str) -> Room[Any]:
-        """Return a room that the client is already in, for example because a plugin added the user to it.
+        """Return a room that the client is already in, such as one to which a plugin added the user.
 
         You can call this [before the user is added](clients.md#server-assigned-rooms). A warning is logged if
         that takes over 5 s.
@@ -461,18 +459,17 @@ class Client(Shares[S]):
             room.stream.end(ClientError("not_found", f"{reason} within {CLIENT_ROOM_WAIT_S:g} s"))
 
     def game_state(self, name: str) -> SharedState[Any]:
-        """Return the shared fields of one of the game's states.
+        """Return a game state's shared fields.
 
         They are empty before the login, and if there is no such state.
         """
         return self._session.game_states[name]
 
     def events(self) -> Stream[ClientEvent]:
-        """Return an async iterator over the events addressed to this user.
+        """Return an async iterator over the events addressed to this user, in order.
 
-        It yields `DirectEvent` (in order), `EventsLost` and `LoggedInAgain`. Only one task can read it at a
-        time. Iteration stops when the client is closed, and raises `SessionOver` if the session ends for any
-        other reason.
+        Only one task can read it at a time. Iteration stops when the client is closed, and raises
+        `SessionOver` if the session ends for any other reason.
         """
         return self._session.events
 

@@ -177,11 +177,7 @@ class World(Generic[S]):
             self._update()
 
     def input(self, method: str, /, **fields: Value) -> int:
-        """Send an input to a fast method of the avatar, and return its number.
-
-        While the client is reconnecting, the input is dropped and the number is 0. If the server rejects it,
-        the client logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
-        """
+        """Send an input to a fast method of the avatar, like `Room.input`."""
         fields = self._link.check_input(self._state.zone, method, fields)
         if self.gone:
             return 0
@@ -190,7 +186,7 @@ class World(Generic[S]):
         return input_number
 
     async def call(self, method: str, /, **fields: Value) -> Message:
-        """Call a method of the avatar, and return the fields of its result. It raises as `Room.call` does."""
+        """Call a method of the avatar, like `Room.call`."""
         return await self._room.call(method, **fields)
 
     async def leave(self) -> None:
