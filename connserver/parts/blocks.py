@@ -22,7 +22,7 @@ user object of the player who blocks, with the other player's login name in `nam
 
 
 class Blocks(Part):
-    """Lets players block other players, as the rules of app stores require for games with a chat.
+    """Lets players block each other.
 
     Example:
 
@@ -41,14 +41,13 @@ class Blocks(Part):
                 return  # the sender gets the usual reply, and does not learn of the block
             ctx.tell(me, "duel.challenged", by=sender)
 
-    Clients call `blocks.add` and `blocks.remove` with another user's login `name`. `blocks.list` returns the
-    names as `blocked`, and the event `blocks.changed` (`name`, `blocked`) reports each change to all of the
-    player's sessions. Clients use that list to hide chat lines. A player can block up to 1,000 others, who
-    are not notified.
+    Clients call `blocks.add` and `blocks.remove` (`name`), and `blocks.list`. The event `blocks.changed`
+    (`name`, `blocked`) reports each change to all of the player's sessions. A player can block up to 1,000
+    others, who are not notified.
 
     A block ends a friendship of `Presence`, and prevents a new one. For contacts of your own, check the guard
-    topic `"contact"` on the recipient, as in the example. It raises `Refused` with the code `blocked`, which
-    reveals the block to the sender unless you catch it.
+    topic `"contact"` on the recipient. Its `Refused`, with the code `blocked`, reveals the block to the
+    sender unless you catch it.
 
     Handlers [ask](chat.md#asking-a-part) `has_blocked`. With `in_rooms=True`, they can also ask about the
     members of a room and about watchers.

@@ -68,11 +68,8 @@ class Invitations(Part):
         class Match(Rounds):
             mode: str = "duel"
 
-    Clients call one of two methods, then join the `room` that it returns:
-
-    * `friends.open` (`password`, plus the fields that the room's `on_join` accepts, such as `mode`): creates
-      a room, and also returns its code as `invitation`.
-    * `friends.enter` (`invitation`, `password`): looks up a room by its code.
+    Clients call `friends.open` or `friends.enter`, and join the `room` that it returns. Besides the
+    `password`, `open` takes the fields that the room's `on_join` accepts, such as `mode`.
 
     Case, spaces and dashes in a code are ignored. Matchmaking, searches and `RoomList` omit these rooms, and
     they [admit a client](rooms.md#invitations) after `enter` or `ctx.room().invite`. Guessing is

@@ -113,9 +113,7 @@ class Leaderboard(Part):
     def submit(
         self, ctx: Context, player: str, score: int, *, profile: Mapping[str, Any] | None = None
     ) -> None:
-        """Submit a score. Only each player's best score is kept.
-
-        The arguments are as in `Ranking.submit`.
+        """Submit a score, like `Ranking.submit`. Only each player's best score is kept.
 
         If the names and picture of an entry average more than 64 characters, a board of 3,000 places holds
         fewer entries.
@@ -135,12 +133,12 @@ class Leaderboard(Part):
         )
 
     def remove(self, ctx: Context, player: str) -> None:
-        """Remove a player from the board, for example for cheating."""
+        """Remove a player from the board."""
         # Going through the filter keeps the removal from overtaking a score that was just submitted.
         ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player, sent_at=ctx.now)
 
     def clear(self, ctx: Context) -> None:
-        """Remove all players, for example to start a new season."""
+        """Remove all players from the board."""
         ctx.call(self._board(ctx), self._remove_rows, player=None, sent_at=ctx.now)
 
     # --- on the user object ---

@@ -54,7 +54,7 @@ class Part:
 
     They take the options of the `Plugin` decorators with the same names. An option that depends on the
     instance can be a function of it, as in `roles=lambda self: [self.role]`; set such attributes before you
-    call `super().__init__`. Always reach kinds and handlers through `self`: each instance has its own.
+    call `super().__init__`.
 
     Example:
 
@@ -76,7 +76,8 @@ class Part:
 
         Counter(plugin, "visits")  # clients call `visits.add`; the stored kind is `visits-total`
 
-    A subclass that overrides a handler inherits its declaration. See [Writing your own parts](../parts.md).
+    A subclass that overrides a handler inherits its declaration. The guide has
+    [further rules](../parts.md#rules).
     """
 
     type_name: ClassVar[str] = ""  # what error messages call the part, if not the name of its class

@@ -66,14 +66,14 @@ class Presence(Part):
         plugin = Plugin("game", "1.0")
         Presence(plugin, "friends")
 
-    Clients call `friends.add` and `friends.remove` with another user's `name`. `friends.list` returns
-    `friends`, a list of `{name, online}`, where `online` is null until the friendship is mutual. The event
-    `friends.changed` carries the same two fields, and `removed` if the entry is gone because that user was
-    deleted or blocked. A user can add up to 2,000 friends, but none while muted and nobody who is blocked.
+    Clients call `friends.add`, `friends.remove` and `friends.list`. The event `friends.changed` has a
+    friend's `name` and `online`, and `removed` if the entry is gone because that user was deleted or blocked.
+    A user can add up to 2,000 friends, but none while muted and nobody who is blocked.
 
-    `friends.list` also returns `requests`, in the same form: the latest 100 users who have added the caller
-    and await an answer. `friends.add` accepts a request, and `friends.remove` declines it without telling its
-    sender. The event `friends.requests_changed` has the sender's `name`, and whether it is now `pending`.
+    The `requests` of `friends.list` have the same form as its `friends`. They are the latest 100 users who
+    have added the caller and await an answer. The sender is not told when a request is
+    [declined](../chat.md#friends-lists). The event `friends.requests_changed` has the sender's `name`, and
+    whether it is now `pending`.
 
     Handlers [ask](chat.md#asking-a-part) `are_friends`. With `in_rooms=True`, they can also ask about the
     members of a room and about watchers.

@@ -46,8 +46,8 @@ class Profiles(Part):
 
             on_profile = on_join
 
-    `member.profile` contains `name` and `picture`. Clients call `profile.set` with either or both, and
-    `profile.get`, optionally with the login name of another `user`. Both methods return the two fields.
+    `member.profile` contains `name` and `picture`. `profile.set` takes either or both, and returns both.
+    `profile.get` returns the caller's, or those of another `user`.
 
     Values that the player has not set come from the `name` and `picture` claims of the login token, if
     present. Failing that, guests are named "Guest" plus a number, and other users are shown by login name.
@@ -55,13 +55,10 @@ class Profiles(Part):
     who views it.
 
     Names that contain one of the `blocked_words`, outside of the `allowed_words` (see `WordFilter`), are
-    refused, or masked if they come from a token. Override `check` to add rules of your own.
+    refused, or masked if they come from a token.
 
-    With `searchable=True`, clients call `profile.search` with a `prefix` of a display name and optionally
-    `after`. It returns a `Page` whose items have `user` (the login name), `name` and `picture`.
-
-    With `unique=True`, `profile.set` refuses a name that another player has chosen with the code `taken`.
-    Names are compared by their `name_key`.
+    `searchable=True` adds [`profile.search`](../chat.md#finding-players). With `unique=True`, a name with the
+    same `name_key` as another player's is refused with the code `taken`.
 
     The stored kinds are `NAME-card`, with a search `NAME-sweep`, and with unique names `NAME-claim` and
     `NAME-claimant`.
@@ -216,7 +213,7 @@ class Profiles(Part):
     def check(self, ctx: Context, name: str) -> str:
         """Validate a requested display name and return the name to use, or raise `Refused`.
 
-        Override this method to add rules of your own, and call the base implementation too.
+        An override should call the base implementation too.
         """
         if len(name) not in NAME_LENGTHS:
             raise _bad_name()

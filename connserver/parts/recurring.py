@@ -32,8 +32,8 @@ class Recurring(Part):
         Recurring(plugin, "happy-hour", Schedule("friday 18:00", "Europe/Berlin"), begin)
 
     The schedule is activated by the first login. If the cluster is down at a scheduled time, the function
-    runs once as soon as the cluster is back. A run that fails is parked and happens late, and one that
-    refuses is skipped. In both cases, the next one happens as scheduled.
+    runs once when it is back. A run that fails is parked and happens late, and one that refuses is skipped.
+    In both cases, the next one happens as scheduled.
 
     After a change of the time, day or zone, the job still runs once per calendar day, week or month. The
     stored kinds are `NAME-clock` and `NAME-known`.

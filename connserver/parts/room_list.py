@@ -57,8 +57,8 @@ class RoomList(Part):
                 running.hide(ctx, self)
 
     Clients call `matches.list` (`count`, `after`, `only`). It returns `rooms`, newest first, each with its
-    name in `room` and the data passed to `show`. It also returns `next`, the value of `after` for the
-    following page, or 0 on the last page. `only` filters on the field named by `by`, as in `only="duel"`.
+    name in `room` and the data passed to `show`. Its `next` is the `after` for the following page, or 0 on
+    the last one. `only` filters on the field named by `by`, as in `only="duel"`.
 
     The list holds 10,000 rooms, or fewer if the data averages more than 70 bytes per room. When it is full, a
     new room replaces the oldest. `show` fails with more than 16,000 bytes of data. A room that ends

@@ -33,29 +33,22 @@ class Rounds(RoomObject):
                 self.points = dict.fromkeys(self.ready, 0)
                 ctx.timer("end").set(self.end_round, after_s=3)
 
-    Clients call these methods on the room; a game's UI can offer any subset of them:
-
-    * `round.ready` (`ready`, true by default): sets the member's ready flag. The round starts when everyone
-      is ready.
-    * `round.start`: lets the host start the round. Refused with `not_host`, or with `too_few` if the room has
-      fewer than the minimum number of `members`.
-    * `round.remove` (`player`, a key): lets the host kick a member or spectator, who cannot rejoin or watch.
-    * `round.spectators`: gives the host the keys of the spectators.
+    Clients call the `round.…` methods on the room. A game's UI can offer any subset of them.
 
     During a round, calls that do not concern spectators are refused with `playing`. The host is the earliest
     player who is still present. If `wait_s` is a number, the first round can also start automatically. If
     `begin_round` [refuses](rooms.md#rounds), the host is told why.
 
     A subclass that overrides `on_join`, `on_start`, `on_lost`, `on_back` or `on_leave` must call the base
-    implementation, as in `super().on_join(ctx, member)`.
+    implementation.
     """
 
     host: str = shared("")
-    """The member key of the host. Shared with all members."""
+    """The member key of the host."""
     playing: bool = shared(False)
-    """Whether a round is in progress. Shared with all members."""
+    """Whether a round is in progress."""
     ready: dict[str, bool] = shared({})
-    """The ready flag of each member who is present, by member key. Shared with all members."""
+    """The ready flag of each member who is present, by member key."""
     removed: list[str] = []  # copied for each object
     _BARRED_FIELD: ClassVar[str] = "removed"
 
@@ -75,7 +68,7 @@ class Rounds(RoomObject):
 
     @method("round.ready")
     def be_ready(self, ctx: Context, member: Member, ready: bool = True) -> None:
-        """Handle `round.ready`: set or clear the member's ready flag."""
+        """Handle `round.ready`: set the member's ready flag. The round starts when everyone is ready."""
         self._refuse_while_playing()
         self.ready[member.key] = ready
         self._drop_former_members(ctx)
@@ -88,7 +81,10 @@ class Rounds(RoomObject):
 
     @method("round.start")
     def start(self, ctx: Context, member: Member) -> Reply[None] | None:
-        """Handle `round.start`: let the host start without waiting for the ready check."""
+        """Handle `round.start`: let the host start without waiting for the ready check.
+
+        It refuses with `not_host`, or with `too_few` below the minimum number of `members`.
+        """
         self._require_host(ctx, member)
         reply = ctx.room()._start()
         return reply if ctx.level >= FeatureLevel.SAFE_RULES else None  # an older primary would not answer
@@ -97,7 +93,7 @@ class Rounds(RoomObject):
     def remove(
         self, ctx: Context, member: Member, player: Annotated[str, Bounds(max_length=KEY_CHARS)]
     ) -> None:
-        """Handle `round.remove`: let the host kick a member or a spectator."""
+        """Handle `round.remove`: let the host kick a member or spectator by key. They cannot return."""
         room = ctx.room()
         users = {other.key: other.user for other in room.spectators() if not room.member(other.user)}
         self._require_host(ctx, member, during_round=player in users)

@@ -46,8 +46,7 @@ class Streak(Part):
     def claim(self, ctx: Context, me: Any) -> int:
         """Claim the current period's reward and return the streak length, or 0 if it was already claimed.
 
-        The first claim returns 1, a claim in the following period returns 2, and so on. `me` is the user
-        object that the handler is running on. If the handler fails, the claim is rolled back.
+        The first claim returns 1. `me` is the user on whom the handler runs.
         """
         ctx.refuse_borrowed(me, "Streak.claim")
         stored = ctx.objects.where(self._Claims, player=me.named)

@@ -107,8 +107,7 @@ class _Node:
 class WordFilter:
     """Finds blocked words in text, in time proportional to the length of the text.
 
-    `Chat` and `Profiles` create one from their `blocked_words` and `allowed_words`. Use this class for other
-    text that players write, such as guild names.
+    `Chat` and `Profiles` have their own. Use it for other text that players write, such as guild names.
 
     Example:
 

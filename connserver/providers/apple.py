@@ -44,10 +44,10 @@ class AppStore(Store):
     """The store `"apple"`. It accepts [receipts of StoreKit 1 and 2](app-store.md#the-client).
 
     * `key_id`, `issuer_id`: identify an In-App Purchase key from App Store Connect.
-    * `key_secret`: the name of the secret that holds the key's `.p8` file.
+    * `key_secret`: names the secret with the key's `.p8` file.
     * `sandbox_access`: who can make test purchases, by default testers. App Review needs `"everyone"`.
-    * `shared_secret`: the name of the secret that holds the app's shared secret. Apple requires it for
-      StoreKit 1 receipts that also contain a subscription.
+    * `shared_secret`: names the secret with the app's shared secret. Apple requires it for StoreKit 1
+      receipts that also contain a subscription.
     * `roots`: the SHA-256 fingerprints of the trusted root certificates, in hexadecimal.
     * `url`: a test server to use instead of Apple's, with its sandbox under `/sandbox`.
     """

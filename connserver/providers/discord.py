@@ -28,7 +28,7 @@ class DiscordSignIn(SignInProvider):
     """Signs players in with Discord, under the name `discord`. See [Sign-in providers](sign-in.md#discord).
 
     * `client_id`: the application's ID.
-    * `key_secret`: the name of the secret that holds the application's client secret.
+    * `key_secret`: names the secret with the application's client secret.
     * `url`, `timeout_s`: for tests with a local server.
     """
 

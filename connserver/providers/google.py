@@ -54,8 +54,7 @@ class _Rejection:
 class GooglePlay(Store):
     """The store `"google"`. A receipt is a purchase token, or a [plugin's JSON](google-play.md#the-client).
 
-    * `package`: the app's package name.
-    * `key_secret`: the name of the secret that holds a service account's JSON key.
+    * `key_secret`: names the secret with a service account's JSON key.
     * `sandbox_access`: who can make test purchases, by default testers.
     * `url`: a test server to use instead of Google's, with its OAuth endpoint at `/token`.
     """

@@ -66,7 +66,7 @@ class SteamSignIn(SignInProvider):
 
     * `identity`: the string that the client passes to that function.
     * `family_sharing`: whether to accept players who have borrowed the game. They sign in as themselves.
-    * `key_secret`: the name of the secret with your publisher Web API key.
+    * `key_secret`: names the secret with your publisher Web API key.
 
     Example:
 
@@ -121,8 +121,8 @@ class SteamSignIn(SignInProvider):
 class SteamStore(OrderingStore):
     """Sells products for money from the player's Steam wallet. See [Steam](steam.md).
 
-    Each `Product` needs a `title`, `prices` and a number of your choice in `ids`. `key_secret` is the name of
-    the secret with your publisher Web API key. With `sandbox_access="testers"`, testers' orders are free.
+    Each `Product` needs a `title`, `prices` and a number of your choice in `ids`. `key_secret` is as in
+    `SteamSignIn`. With `sandbox_access="testers"`, testers' orders are free.
 
     Example:
 

@@ -32,13 +32,13 @@ class Accounts(Part):
         plugin = Plugin("game", "1.0")
         Accounts(plugin, "account")
 
-    Connect with the client's option `keep`. A public game needs `[auth] provider = "plugin"`. Clients
-    then call [methods](players.md#client-methods) such as `account.register`, and can sign in with the
+    [Players and accounts](../players.md) explains the setup. Clients call
+    [methods](players.md#client-methods) such as `account.register`, and can sign in with the
     [`providers`](sign-in.md).
 
-    With a `mailer`, such as `Smtp`, players can confirm an address and reset their own password; see
-    [E-mail](email.md). `mail_texts` maps languages to `MailTexts`, and its first entry is the default.
-    `confirmations_per_hour` limits the whole game's mail to unconfirmed addresses.
+    With a [`mailer`](email.md), players can reset their own password. `mail_texts` maps languages to
+    `MailTexts`, and its first entry is the default. `confirmations_per_hour` limits the whole game's mail to
+    unconfirmed addresses.
 
     `verify_imported(password, old_hash)` returns True if a password matches the hash of an
     [imported account](../players.md#import-existing-accounts). It runs in the background.
@@ -46,8 +46,7 @@ class Accounts(Part):
     Only guests without progress [expire](players.md#guest-expiry). With `guest_days`, every guest who stays
     away for that long is deleted, and loses their progress.
 
-    The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`. See
-    [Players and accounts](../players.md).
+    The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`.
     """
 
     def __init__(

@@ -31,7 +31,7 @@ PLACEHOLDERS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Mail:
-    """A plain-text message: the address `to`, the `subject` and the `body`."""
+    """A plain-text message to the address `to`."""
 
     to: str
     subject: str

@@ -40,10 +40,9 @@ class Moderation(Part):
     * `moderation.dismiss` (`name`): for moderators. Removes a player from that list, as a mute or ban also
       does.
 
-    Operators can do the same with `cs-cluster user mute`, `ban` and `reports`. The penalised player receives
-    the event `moderation.penalty` (`penalty`, `until`, `because`). A ban ends all of the player's sessions,
-    and further logins are rejected with `unauthorized`, the code `banned`, the reason, and the remaining time
-    in `retry_after_ms`.
+    Operators have [commands](../chat.md#mutes-bans-and-reports) for these. The penalised player receives the
+    event `moderation.penalty` (`penalty`, `until`, `because`). A banned player's logins are rejected with
+    `unauthorized` and the code `banned`.
 
     See [what penalties stop](chat.md#penalties-and-blocks), and
     [what outlasts an erasure](chat.md#deleted-players).
@@ -76,10 +75,7 @@ class Moderation(Part):
         return self._penalize(ctx, player, "mute", for_s, because)
 
     def ban(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
-        """End a player's sessions and reject logins for `for_s` seconds.
-
-        None is permanent, and 0 lifts the ban.
-        """
+        """End a player's sessions and reject their logins. The arguments are as in `Moderation.mute`."""
         return self._penalize(ctx, player, "ban", for_s, because)
 
     def _penalize(

@@ -111,7 +111,7 @@ class Order:
 class Store(Provider, ABC):
     """A store for `Purchases`. To add your own, implement at least `verify` and `refunds`.
 
-    After a crash or a timeout, any method can be called again. `Provider` describes threads and errors.
+    After a crash or a timeout, any method can be called again.
 
     `sandbox_access` says who can make [test purchases](purchases.md#test-purchases): `"nobody"`, `"testers"`
     or `"everyone"`.

@@ -95,7 +95,7 @@ class RankedMatch(RoomObject):
     DOWNTIME_FIELD = "ranked_downtime"
 
     phase: Literal["starting", "playing", "over"] = shared("starting")
-    """How far the match is. Shared with all members, like the other fields."""
+    """How far the match is."""
     queue: str = shared("")
     """The queue in which the players were matched."""
     teams: dict[str, int] = shared({})

@@ -49,8 +49,6 @@ MAX_MATCH_VALUE: Final = 1e300
 class Ranked(Part):
     """Skill ratings, a leaderboard, and matchmaking by rating or any other number.
 
-    See [Ranked matches](../ranked.md).
-
     Example:
 
         ranked = Ranked(plugin, "ranked")
@@ -63,10 +61,10 @@ class Ranked(Part):
 
     Clients call `ranked.search`, `ranked.cancel` and `ranked.status`, and receive `ranked.changed`.
 
-    * `teams`, `team_size`: the shape of a match, with up to 16 players per team and 100 in all.
+    * `teams`, `team_size`: a match has up to 16 players per team and 100 in all.
     * `queues`: the names of separate queues that share the ratings, such as regions.
-    * `match_by`: a function `(ctx, me)` that returns the number by which a user is matched, such as
-      `lambda ctx, me: me.level`. The default is the rating, which starts at 1,500.
+    * `match_by`: a function `(ctx, me)` that returns the
+      [number to match by](../ranked.md#matching-by-level). The default is the rating.
     * `window`, `widen_per_s`, `max_window`: the difference in that number that a player or party accepts at
       first, its growth per second of waiting, and its limit.
     * `max_gap`: the largest difference between any two players of a match, including those of one party.
@@ -74,8 +72,9 @@ class Ranked(Part):
     * `board`: the `Ranking` that lists the ratings, with `keep="latest"`. The default is one with this
       part's name, which clients read with `ranked.top` and `ranked.around`.
     * `min_matches`: how many matches a player needs to appear on the board.
-    * `blocks`, `max_blocks`: the plugin's `Blocks`, to keep players out of the matches of those whom they
-      have blocked, and how many of each player's newest blocks count, up to 100.
+    * `blocks`, `max_blocks`: the plugin's `Blocks`, to
+      [keep blocked players apart](../ranked.md#blocked-players), and how many of each player's newest blocks
+      count, up to 100.
     * `rematches`: how many rated rematches can follow a match. Above 0, clients can call `ranked.rematch`.
 
     The stored kinds are `NAME-rating`, `NAME-queue`, `NAME-ticket`, `NAME-offer` and those of the board.

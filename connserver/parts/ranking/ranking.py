@@ -73,7 +73,7 @@ class Ranking(Part):
     `prizes_at` while the season has prizes to pay, with `prizes_wait` while failed scores delay them. If
     `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
 
-    * `keep`: which score is ranked: a player's `"best"` or `"latest"` score, or the `"sum"` of all of them.
+    * `keep`: whether a player's best score, latest score or sum is ranked.
     * `lowest`: whether lower scores rank higher. It cannot change while scores are stored.
     * `season`: the schedule on which a new season starts with an empty board.
     * `prize`: an internal method that runs for each of the top `winners` players after the season has ended.
@@ -175,18 +175,14 @@ class Ranking(Part):
         after: int = 0,
         previous: bool = False,
     ) -> Reply:
-        """Read the board from a handler.
-
-        The internal method `then` receives, as `result`, the data that clients get from `week.top`.
-        """
+        """Read the board from a handler. The `result` of `then` is what clients get from `NAME.top`."""
         board = self._boards.board(ctx, self._boards.season(ctx, previous=previous))
         return ctx.call(board, self._boards.read, then=then, after=after, count=count)
 
     def remove(self, ctx: Context, player: str, *, previous: bool = False) -> None:
-        """Remove a player from the current season, for example for cheating.
+        """Remove a player from the current or the `previous` season.
 
-        With `previous=True`, remove them from the previous season instead. If its prizes are not paid yet
-        (see `review_s`), the players below move up and receive them.
+        If its prizes are not paid yet (see `review_s`), the players below move up and receive them.
         """
         self._boards.check_season(previous=previous)
         ctx.call(self._standing(ctx, player), self._remove_player, previous=previous, sent_at=ctx.now)
