@@ -76,9 +76,8 @@ Example:
 class Avatar(Entity):
     """The base class of the entity that a player controls. Subclass it and apply `@world.avatar`.
 
-    Each user has one avatar per world, which is created when the user first joins the world. The field `user`
-    refers to the user object. Methods with `@method` are called by the player's client, and have the
-    signature `(self, ctx, …)`; those with `fast=True` also accept inputs.
+    Each user has one avatar per world, which the first join creates. The field `user` refers to the user
+    object. The player's client calls its `@method`s, whose signature is `(self, ctx, …)`.
 
     Clients move it with `avatar.walk` and `avatar.steer`. Override those to restrict them, or assign None to
     remove them.

@@ -24,9 +24,8 @@ class Visible:
 def nearby[T](default: T, *, fast: bool = False) -> T:
     """Declare a field of an entity that nearby players and entities see: `name: str = nearby("")`.
 
-    A change is committed like that of any stored field. With `fast`, for values such as hit points, it is
-    not: as with `transient` fields, a failover sets the value back by up to half a second. A subclass can
-    give the field another default with a plain assignment.
+    With `fast`, changes are not committed, so a failover sets the value back by up to half a second. A
+    subclass can give the field another default with a plain assignment.
 
     Example:
 

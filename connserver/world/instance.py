@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 class Instance(Object):
     """The base class of the state of a map's instances. Subclass it and apply `@world.instance`.
 
-    Each instance has one such object, whose `named` is the instance's name. The entities in it read and
-    change the object with `Instance.of`, and the players in it receive its `shared` fields in `world.state`.
-    Elsewhere it is an ordinary named object: call or borrow `ctx.objects.named(House, name)`.
+    Each instance has one such object, whose `named` is the instance's name. Entities inside reach it with
+    `Instance.of`, and players inside receive its `shared` fields in `world.state`. Elsewhere it is an
+    ordinary named object: call or borrow `ctx.objects.named(House, name)`.
 
     The field `owner` is a user, such as an avatar's `user`, or None. See the [rules](worlds.md#instances).
 

@@ -21,9 +21,9 @@ MAX_HIT_RADIUS: Final = 2.0
 class Projectile(Entity):
     """The base class of arrows, bullets and spells. Subclass it and apply `@world.projectile`.
 
-    `Entity.launch` sets its fields, and clients see it as an entity with its `nearby` fields. It ends at its
-    first hit, and needs no commit. In its handlers it is at the point of impact, where it can use `tiles`,
-    query its surroundings, and `emit`, `send`, `spawn` or `launch`. Its `spawn_position` is where it started.
+    Clients see it as an entity with its `nearby` fields, until its first hit. In its handlers it is at the
+    point of impact, where it can use `tiles`, query its surroundings, and `emit`, `send`, `spawn` or
+    `launch`. Its `spawn_position` is where it started.
 
     Example:
 

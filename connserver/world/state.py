@@ -8,8 +8,8 @@ from connserver.plugin.state import GameState
 class WorldState(GameState):
     """The `GameState` of a world. Subclass it, apply `@plugin.kind`, and pass it to `World`.
 
-    The server creates one object of the kind, which has the world's name. Every handler reads it as
-    `World.state`, and its players receive its `shared` fields. See the [rules](worlds.md#world-wide-state).
+    Its one object has the world's name. Every handler reads it as `World.state`, and its players receive its
+    `shared` fields. See the [rules](worlds.md#world-wide-state).
 
     Example:
 

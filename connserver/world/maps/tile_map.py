@@ -100,8 +100,8 @@ class TileMap:
     ) -> Self:
         """Read a map of the Tiled editor, or a navigation mesh. Raises `MapError` if it is invalid.
 
-        `solid` adds to the [default rules](maps.md#collision) for what is solid, by layer, class, name or
-        property, as in `{"Trees": True}`. `collision` instead replaces them with a list of solid layers.
+        `solid` adds to the [collision rules](maps.md#collision) by layer, class, name or property, as in
+        `{"Trees": True}`. `collision` instead replaces them with a list of solid layers.
 
         The other options are for a [navigation mesh](../3d.md), in a `.tres`, `.tscn` or `.obj` file:
 
@@ -161,9 +161,9 @@ class TileMap:
     ) -> Self:
         """Create a map whose chunks a function [generates](../building.md#generate-a-map) on demand.
 
-        The function fills a `NewChunk`, and must depend on nothing else. In every layer, the IDs in `solid`
-        block movement and sight, and those in `transparent` only movement. Avatars begin on the tile `start`,
-        by default in the middle. Handlers query the map through `Entity.tiles`, and tests through `preview`.
+        The function fills a `NewChunk`, and must depend on nothing else. `solid` and `transparent` are as in
+        `from_text`, for the IDs of every layer. Avatars begin on the tile `start`, by default in the middle.
+        Handlers query the map through `Entity.tiles`, and tests through `preview`.
         """
         import_libraries()
         from connserver.world.maps.generated import declare_generated
@@ -194,14 +194,14 @@ class TileMap:
     def preview(self, instance: str = "") -> TileMap:
         """Generate every chunk now, and return a fixed map whose `objects` include the spawn points.
 
-        It is meant for tests and tools, takes seconds for a large map, and has no changed tiles.
+        It takes seconds for a large map, and has no changed tiles.
         """
         from connserver.world.maps.generated import generate_all
 
         return in_units(TileMap(generate_all(self.contents, instance)))
 
     def tile(self, layer: str | int, x: float, y: float) -> int:
-        """Return the ID of the tile at a point, or 0 if there is none. `layer` is a name or an index."""
+        """Return the ID of the tile at a point, or 0 if there is none."""
         if self.contents.generate is not None:
             _refuse_query()
         ids = self.contents.layers[self._layer_index(layer)].ids
@@ -210,7 +210,7 @@ class TileMap:
     def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
         """Change the tile at a point, as part of the handler's transaction; see [Building](../building.md).
 
-        The map's rules say whether the new ID is solid or opaque. The handler's later queries see the change.
+        The map's rules say whether the new ID is solid or opaque.
         """
         raise TypeError(
             "this map cannot change: pass editable=True to World, and use self.tiles or world.tiles()"
@@ -221,8 +221,8 @@ class TileMap:
     ) -> Ref[K] | None:
         """Return a reference to the entity that covers the tile at a point, or None.
 
-        It finds the kinds with `size` or `blocks`, or only those of the classes `kind`. If several entities
-        cover the tile, it returns the newest. Like `tile`, it is part of the handler's transaction.
+        It finds the kinds with `size` or `blocks`, or only those of the classes `kind`. Of several entities,
+        it returns the newest. Like `tile`, it is part of the handler's transaction.
         """
         raise TypeError(
             "no entity covers the tiles of this map: pass editable=True to World, and use self.tiles or "
@@ -289,10 +289,10 @@ class TileMap:
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
         """Return the route of a steered avatar: in direction (dx, dy), for `distance`.
 
-        The components are integers from -100 to 100, so (100, 36) is at 20°. The route slides along walls,
-        also slanted ones, and ends 0.25 tiles before a wall that it meets head-on. It has only its start if
-        no movement is possible. Coordinates are rounded to 1/100. To follow a slanted wall, `distance` must
-        span a few tiles.
+        Each component is a `Heading`, so (100, 36) is at 20°. The route slides along walls, also slanted
+        ones, and ends 0.25 tiles before a wall that it meets head-on. It has only its start if no movement is
+        possible. Coordinates are rounded to 1/100. To follow a slanted wall, `distance` must span a few
+        tiles.
 
         If both components are -1, 0 or 1, only a diagonal slides, and every inner corner stops it.
         """
