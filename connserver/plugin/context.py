@@ -33,8 +33,8 @@ FactType: TypeAlias = Literal["payment", "refund", "ban", "mute", "access"]
 Callback = Callable[..., Any] | str
 """Identifies an internal method.
 
-Either a function declared with `@plugin.internal`, a method of a kind such as `self.ring`, or the full name
-as a string: `"plugin.function"` or `"plugin.kind.method"`.
+It is a `@plugin.internal` function, a method of a kind such as `self.ring`, or a full name:
+`"plugin.function"` or `"plugin.kind.method"`.
 """
 
 
@@ -42,7 +42,7 @@ as a string: `"plugin.function"` or `"plugin.kind.method"`.
 class Topology:
     """Where a handler runs, for diagnostics. Clients learn none of it unless a plugin sends it.
 
-    * `node`: the node that runs the handler, which is the primary of its partition group.
+    * `node`: the primary of the handler's partition group.
     * `gateways`: the name of each node, with the addresses that its gateways listen on, as configured when
       the worker started.
 
@@ -63,8 +63,8 @@ class Context(ABC):
     """The first argument of a handler: its access to objects, rooms, timers and the calling client.
 
     A handler is one transaction over the partition of `me` and the objects that it borrows (see
-    `Plugin.method`). If it returns, all of its changes and messages take effect atomically; if it raises,
-    none of them do. The context is valid only until the handler returns.
+    `Plugin.method`). If it raises, none of its changes and messages take effect. The context is valid only
+    until the handler returns.
 
     Example:
 
@@ -88,7 +88,7 @@ class Context(ABC):
     clock is set back, so use it for the cooldowns of entities. In a game without worlds, it is `now`.
     """
     dt: float
-    """Seconds since the previous tick in an `@every` or `@plugin.every` handler; 0 in other handlers."""
+    """Seconds since the previous tick in a tick handler; 0 in other handlers."""
 
     @property
     @abstractmethod
@@ -98,12 +98,12 @@ class Context(ABC):
     @property
     @abstractmethod
     def log(self) -> Log:
-        """The plugin's logger. Entries are written immediately, even if the handler later raises."""
+        """The plugin's logger. It writes at once, even if the handler later raises."""
 
     @property
     @abstractmethod
     def partition(self) -> int:
-        """The number of the partition in which this handler runs, and which `objects` searches."""
+        """The number of the partition in which this handler runs."""
 
     @property
     @abstractmethod
@@ -119,12 +119,12 @@ class Context(ABC):
     @property
     @abstractmethod
     def user(self) -> Ref[Object] | None:
-        """A reference to the calling client's user object, or None if there is no client (as in a timer)."""
+        """The calling client's user object, or None if there is no client, as in a timer."""
 
     @property
     @abstractmethod
     def user_name(self) -> str:
-        """The login name of the calling client, or an empty string if there is no client."""
+        """The calling client's login name, or "" if there is no client."""
 
     @property
     @abstractmethod
@@ -133,10 +133,9 @@ class Context(ABC):
 
     @abstractmethod
     def roles_of(self, user: Target) -> frozenset[str]:
-        """Return the roles of a user in this partition, such as `me`.
+        """Return a user's roles, as in `Context.roles`. Those of a login count only while it lasts.
 
-        The result contains the roles granted with `cs-cluster user role` and, while the user is logged in,
-        the roles from the user's logins. Raises `WrongPartition` for a user in another partition.
+        Raises `WrongPartition` for a user in another partition.
         """
 
     @property
@@ -152,9 +151,8 @@ class Context(ABC):
     def claims(self) -> Mapping[str, Any]:
         """The claims about the user that came with the calling client's login.
 
-        For a token login, these are the token's `name` and `picture` claims, if present. For a
-        `@plugin.login` handler, they are the `claims` of the `Login` it returned. The mapping is empty if
-        there is no client, and in every partition except the user's own.
+        They are a token's `name` and `picture`, if present, or the `claims` of a `Login`. The mapping is
+        empty if there is no client, and in every partition except the user's own.
         """
 
     @property
@@ -163,9 +161,9 @@ class Context(ABC):
         """The calling client's IP address, such as `203.0.113.7`, or its /64 network for IPv6.
 
         Behind one of the `trusted_proxies`, this is the address that the proxy reports. It is also set in
-        login and HTTP handlers. It is an empty string if there is no client, in every partition except the
-        user's own, and after the `ctx.call` of an HTTP request. Many players can share one address, and the
-        server never writes it to disk.
+        login and HTTP handlers. It is empty if there is no client, in every partition except the user's own,
+        and after the `ctx.call` of an HTTP request. Many players can share one address, and the server never
+        writes it to disk.
         """
 
     @property
@@ -191,12 +189,12 @@ class Context(ABC):
     def state(self, kind: type[G], /) -> G:
         """Return a read-only copy of a `GameState`, in any handler. It can be slightly out of date.
 
-        To change the state, call one of its methods: `ctx.call(ctx.state(Live), Live.start_sale)`.
+        [Change the state](../live.md#change-the-state) with `ctx.call`.
         """
 
     @abstractmethod
     def check(self, topic: str, user: Object, /, **arguments: Any) -> None:
-        """Run the guards that attached plugins have declared for `topic` (`@plugin.guard`) on a user object.
+        """Run the `@plugin.guard` handlers for `topic` on a user object.
 
         Raises the `Refused` of the first guard that objects. Each guard receives those `arguments` that it
         declares as parameters. Raises `WrongPartition` for a borrowed user, and `ValueError` for a topic
@@ -215,15 +213,14 @@ class Context(ABC):
     def room(self, name: str | None = None) -> Room:
         """Return the room with this name, which can be in any partition.
 
-        Without a name, return the current room: the one whose room object the handler is running on.
+        Without a name, return the *current room*, on whose object the handler runs.
         """
 
     @abstractmethod
     def online(self, user: Target) -> bool:
-        """Return whether the user has a connected client.
+        """Return whether a user has a connected client.
 
-        Works only for users in this partition, such as `me`, and raises `WrongPartition` for others. For the
-        members of a room, use `Room.members` and read `Member.online`.
+        Raises `WrongPartition` for a user in another partition. In a room, read `Member.online`.
         """
 
     @abstractmethod
@@ -232,13 +229,13 @@ class Context(ABC):
     ) -> None:
         """Set a user's area of interest to a circle around `center`.
 
-        The view filters only values that have a position: `Room.update` with `at`, and fields declared with
-        `shared(at=…)`. The client receives a value when it enters the circle, and null when it leaves. Pass
-        None as `center` to remove the view.
+        The [view](../realtime.md#interest-management) filters only values that have a position: those of
+        `Room.update` or `shared` with `at`. A value that leaves it becomes null. Pass None as `center` to
+        remove the view.
 
-        `user` is a `Member`, a user object or its `Ref`, in any partition. In a handler on a user object it
-        defaults to that user, and elsewhere to the calling user. A tick or timer has no calling user, and
-        raises `ValueError` without `user` unless its room has exactly one member.
+        `user` can be in any partition. In a handler on a user object it defaults to that user, and elsewhere
+        to the calling user. A tick or timer has no calling user, and raises `ValueError` without `user`
+        unless its room has exactly one member.
 
         A view applies to all of the user's rooms and sessions, so opening a second window reveals nothing
         extra. A view set in `on_join` also filters the initial state.
@@ -249,15 +246,15 @@ class Context(ABC):
 
     @abstractmethod
     def follow(self, field: str, key: str, radius: float, *, user: Member | Target | None = None) -> None:
-        """Keep a user's view of the current room centered on an entry: `ctx.follow("pawns", member.key, 50)`.
+        """Keep a user's view of the current room centered on the entry `key` of a field.
 
         The field must be declared with `shared(at=…)`. `user` is a member or spectator, with the same default
         as in `view`. While the entry does not exist, the view stays where it was; a user who had none sees no
         entries.
 
-        Following applies to all of the user's sessions in this room, and survives reconnects and failovers.
-        It ends when the user leaves, or when one of this room's handlers calls `view` for the user. Until
-        then, views that are set elsewhere do not affect this room.
+        Following applies to all of the user's sessions in this room. It survives reconnects and failovers,
+        and ends when the user leaves or this room calls `view` for them. Until then, views that are set
+        elsewhere do not affect this room.
         """
 
     @property
@@ -281,10 +278,10 @@ class Context(ABC):
     ) -> dict[str, Any]:
         """Return copies of a fast field's entries as clients drew them at the time `at`: lag compensation.
 
-        The field must belong to the current room and be declared with `shared({}, fast=True, rewind_s=…)`.
-        `at` defaults to `render_time`, and is clamped to the last `rewind_s` seconds. Numbers are
-        interpolated between the published states as by the clients' `smooth`, with the same `fields`,
-        `angles` and `snap`. A teleport is not interpolated.
+        The field must belong to the current room and be declared with `rewind_s`. `at` defaults to
+        `render_time`, and is clamped to the last `rewind_s` seconds. Numbers are
+        [interpolated](../realtime.md#interpolation) as by the clients' `smooth`, with the same options. A
+        teleport is not interpolated.
 
         Entries that have been deleted since are left out, so every key is also in the field itself. Entries
         that were created since are left out too, even under a key that was in use before, but indexing the
@@ -293,7 +290,7 @@ class Context(ABC):
 
     @abstractmethod
     def bot(self, name: str) -> Bot:
-        """Return this plugin's bot with the given name. A bot is a session without a client."""
+        """Return this plugin's `Bot` with the given name."""
 
     @abstractmethod
     def tell(self, user: Target, msg: str, /, **fields: Any) -> None:
@@ -310,10 +307,9 @@ class Context(ABC):
 
     @abstractmethod
     def update_profile(self, user: Target) -> None:
-        """Notify a user's rooms that the user's profile (see `@plugin.profile`) has changed.
+        """Refresh the `@plugin.profile` of a user in any partition.
 
-        `RoomObject.on_profile` runs in each of those rooms, and `@plugin.on_profile` handlers run on the user
-        object. The user can be in any partition.
+        `RoomObject.on_profile` then runs in the user's rooms, and `@plugin.on_profile` on the user object.
         """
 
     @abstractmethod
@@ -341,7 +337,7 @@ class Context(ABC):
     def export_user(self, user: Object) -> dict[str, Any] | Reply:
         """Collect what the user `me` can see of their data, and what the `@plugin.on_export` handlers add.
 
-        Return the result from a client method: `return ctx.export_user(me)`. See [Privacy](../privacy.md).
+        Return the result from a client method. See [Privacy](../privacy.md).
         """
 
     @checked_call
@@ -359,21 +355,18 @@ class Context(ABC):
     ) -> Reply:
         """Call an internal method on an object in any partition.
 
-        The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
-        calling handler.
-
-        Calls from one object to another [keep their order](handlers.md#the-order-of-calls), unless they
-        borrow.
+        The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately. Calls
+        from one object to another [keep their order](handlers.md#the-order-of-calls), unless they borrow.
 
         The called method is a separate transaction, whose refusal does not roll this handler back. To move
         something of value, let that method borrow the other side and make both changes:
-        `ctx.call(guild, deposit, donor=me)`; see `Plugin.internal`.
+        `ctx.call(guild, deposit, donor=me)`.
 
         `then` is an internal method that runs on `me` when the call completes. It receives the `Result` as
         `result`, plus any of the `arguments` that it declares as parameters.
 
-        Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
-        no `then`, of the called method. Both can return a `Reply` in turn; see [Calls](calls.md).
+        Return the `Reply` to answer the client with the result of `then`, or else of the called method. Both
+        can return a `Reply` in turn; see [Calls](calls.md).
 
         If the target does not exist, the call fails with `not_found`, and is listed as discarded unless
         something awaits the result. With `missing_ok=True`, it succeeds without a value instead. That does
@@ -396,8 +389,8 @@ class Context(ABC):
     ) -> None:
         """Call an internal method once on every object of a kind, across all partitions.
 
-        The job runs in the background, can take a long time, and survives process failures. Objects created
-        while it runs may be missed. A run that fails is [parked](handlers.md#failures-in-ctxeach).
+        The [job](../seasons.md#updating-all-players) can take a long time, and survives crashes. Objects
+        created while it runs may be missed. A run that fails is [parked](handlers.md#failures-in-ctxeach).
 
         `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`. The latter
         includes refusals.
@@ -483,10 +476,10 @@ class Context(ABC):
         A handler that returns the `Reply` stores no arguments. It can have no other effects, because it may
         run again after a crash.
 
-        If the function is declared with `durable=True`, the job commits with this handler, which may also
-        change objects. The function then runs at least once, and `then` exactly once, even on an entity. Each
-        receives the `arguments` that it declares, and `job_id`, a new UUID unless you pass your own. The
-        arguments are stored, so they cannot be `sensitive`.
+        A [durable job](../jobs.md) commits with this handler, which may also change objects. Its `then` runs
+        exactly once, even on an entity. The function and `then` receive the `arguments` that they declare,
+        and `job_id`, a new UUID unless you pass your own. The arguments are stored, so they cannot be
+        `sensitive`.
         """
 
 
@@ -525,8 +518,7 @@ class Objects(ABC):
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
         """Create an object in this partition. Fields without a default are required.
 
-        `near` names an object with which the new one must be colocated. Raises `WrongPartition` if that
-        object is in another partition.
+        `near` is an object that must be in this partition too, or `WrongPartition` is raised.
         """
 
     @abstractmethod
@@ -546,8 +538,8 @@ class Objects(ABC):
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         """Return the objects of a kind in this partition whose fields equal these values, ordered by ID.
 
-        The query sees changes made earlier in this handler. It is fast on indexed fields; other fields are
-        compared by scanning the objects. For ranges, another order or a limit, use `query`.
+        It sees this handler's changes, and scans the objects for fields without an index. For ranges, another
+        order or a limit, use `query`.
 
         Raises `TypeError` for users, rooms and other [named objects](queries.md), which need `search`.
         """
@@ -568,11 +560,10 @@ class Objects(ABC):
         * `where`: [conditions](queries.md#conditions) that must all hold, such as
           `{"item": "axe", "price <=": 100}`.
         * `order_by`: a field, such as `"price"`, or `"-price"` for descending order.
-        * `limit`: the maximum number of objects.
         * `after`: for the next page, the last object's value and ID: `(last.price, last.ref)`.
 
-        The query sees changes made earlier in this handler. It is fast if `order_by` and the fields that are
-        in `where` are indexed. See the [queries reference](queries.md).
+        The query sees changes made earlier in this handler. It is fast if the fields in `order_by` and
+        `where` are indexed. See the [queries reference](queries.md).
         """
 
     @abstractmethod
@@ -595,12 +586,12 @@ class Objects(ABC):
 
         * `where`, `order_by`: as in `query`. The kind must list their fields in its `search`.
         * `limit`: the maximum number of items, up to 100.
-        * `after`: for the next page, the `next` of the previous one.
-        * `show`: a method of the kind, such as `Lot.offer` for `def offer(self, ctx)`. It returns the item
-          for one object, and must change nothing. The page contains nothing else of the object.
+        * `after`: the `next` of the previous page.
+        * `show`: a method of the kind, `(self, ctx)`, that returns the item for one object. It must change
+          nothing.
         * `then`: as in `ctx.call`. It gets the other arguments, and a `Result[Page[…]]`.
 
-        See [Searching](../search.md) and the [queries reference](queries.md#searches).
+        See the [guide](../search.md) and the [rules](queries.md#searches).
         """
 
     @abstractmethod
@@ -619,7 +610,7 @@ type AccessChange = Literal["lock", "unlock", "reopen", "list", "unlist"]
 class Room(ABC):
     """A handle for sending to a room and managing its members, returned by `ctx.room()`.
 
-    Methods that refer to the *current room* work only in a handler that is running on that room's object.
+    Methods that refer to the *current room* work only in that room's own handlers.
 
     Example:
 
@@ -639,7 +630,7 @@ class Room(ABC):
 
     @abstractmethod
     def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
-        """Like `send`, but only to an [audience](../teams.md#audiences): `send_to("#wolves", text=text)`.
+        """Like `send`, but only to an [audience](../teams.md#audiences).
 
         The event goes to those who are in the audience at this call, also in later replays. The sender is not
         added. Only the room's own methods can call it.
@@ -653,26 +644,23 @@ class Room(ABC):
         be at most 8 KiB. It is removed when the user leaves the room; if the caller is not a member, the
         value belongs to the room instead.
 
-        `at` gives the value a position. Members with a view (`ctx.view`) receive the value only while that
-        position is inside the view.
+        `at` gives the value a position, by which `ctx.view` filters it.
         """
 
     @abstractmethod
     def join(self, user: Target, *others: Target, then: Callback | None = None, **fields: Any) -> Reply:
         """Add all sessions of a user to the room.
 
-        If the room's name is that of a room kind with matchmaking, such as `"match"`, matchmaking picks the
-        room.
+        If the name is that of a kind with matchmaking, such as `"match"`, matchmaking picks the room.
 
-        * `others`: users who join as a party with `user`; matchmaking picks a room with enough slots for
-          everyone. For a user who is a member of the current room, only the session in that room joins.
+        * `others`: the rest of the user's [party](../rooms.md#parties). For a user who is a member of the
+          current room, only the session in that room joins.
         * `fields`: for rooms with a room object, the fields that a client would send with `room.join`.
         * `then`: an internal method that runs on `me` afterwards. Its `result` contains the name of the
           `room`, or the error that kept the first user out, such as `refused` from `on_join`. It also
           receives any of the `fields` that it declares as parameters.
 
-        A method can return the `Reply` to answer the client with the outcome. In that case only the calling
-        client joins.
+        If a method returns the `Reply`, only the calling client joins, and it receives the outcome.
         """
 
     @abstractmethod
@@ -716,14 +704,14 @@ class Room(ABC):
 
     @abstractmethod
     def member(self, user: Target) -> Member | None:
-        """Return the user's `Member` in the current room, or None if the user is not a member."""
+        """Return the user's `Member` in the current room, or None."""
 
     @abstractmethod
     def start(self) -> None:
-        """Start the current room. `on_start` runs on every call, so a room can be started repeatedly.
+        """Start the current room, even if it has started before.
 
-        Raises `Refused` with the code `too_few` if fewer members are connected than the minimum set in
-        `@plugin.room`. Disconnected members stay in the room. It has started only once `on_start` succeeds.
+        Raises `Refused` with the code `too_few` if fewer than the minimum number of `members` are connected.
+        Disconnected members stay in the room. It has started only once `on_start` succeeds.
         """
 
     def _start(self) -> Reply:
@@ -770,8 +758,8 @@ class Bot(ABC):
         """Add the bot to a room.
 
         `hears` is an internal method that runs on the bot's user object for each event in the room, except
-        events sent by bots. It receives whichever of the arguments `room`, `sender`, `seq` and `fields` it
-        declares. The bot is the caller of that method, so `ctx.room(room).send(…)` sends as the bot.
+        events sent by bots. It can declare the parameters `room`, `sender`, `seq` and `fields`. The bot is
+        the caller of that method, so `ctx.room(room).send(…)` sends as the bot.
         """
 
     @abstractmethod
@@ -780,11 +768,11 @@ class Bot(ABC):
 
     @abstractmethod
     def send(self, room: str, /, **fields: Any) -> None:
-        """Broadcast a `room.message` event from the bot to a room it has joined."""
+        """Broadcast a `room.message` event from the bot."""
 
     @abstractmethod
     def update(self, room: str, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
-        """Set one of the bot's volatile values in a room it has joined. See `Room.update`."""
+        """Set one of the bot's volatile values; see `Room.update`."""
 
     @abstractmethod
     def remove(self) -> None:
@@ -794,9 +782,9 @@ class Bot(ABC):
 class Timer(ABC):
     """A persistent timer attached to an object, returned by `ctx.timer()`.
 
-    A timer whose handler fails is [retried or parked](handlers.md). An object has at most one timer with a
-    given name. Deleting the object cancels its timers. They run
-    [in the order of their times](handlers.md#the-order-of-timers), and before the object's later requests.
+    A timer whose handler fails is [retried or parked](handlers.md). Deleting an object cancels its timers.
+    They run [in the order of their times](handlers.md#the-order-of-timers), and before the object's later
+    requests.
 
     Example:
 
@@ -825,8 +813,7 @@ class Timer(ABC):
     ) -> None:
         """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
-        This replaces any previous schedule of the timer. Durations can be a `timedelta`, and `at` a
-        `datetime` with a time zone.
+        This replaces the object's timer of the same name. A `datetime` needs a time zone.
 
         With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from
         now, unless `after_s` or `at` is given. The shortest period is 0.1 seconds. After an outage, or after

@@ -43,10 +43,9 @@ _RESERVED_HEADERS: Final = frozenset(
 class HttpRequest:
     """An HTTP request, as passed to a `@plugin.http` handler.
 
-    * `method`: the HTTP method.
     * `target`: the path and query string, exactly as sent.
     * `headers`: the request headers, with lowercase names.
-    * `body`: the raw body, for example for verifying a signature.
+    * `body`: the raw body.
     * `is_replay`: the [ledger](ledger.md#webhooks) repeats this request. It skips `verify` for that.
     * `path_params`: the route's [parameters](http.md#path-parameters) as strings, for `verify` and `on`.
 
@@ -79,10 +78,7 @@ class HttpRequest:
         return dict(parse_qsl(query, keep_blank_values=True))
 
     def json(self) -> Any:
-        """Parse the body as JSON.
-
-        Invalid JSON raises `ClientError` with the error `bad_message`, which results in a 400 response.
-        """
+        """Parse the body as JSON. Invalid JSON raises `ClientError` with `bad_message` (status 400)."""
         return self._parse_json(None)
 
     def _parse_json(self, make_object: Callable[[dict[str, Any]], Any] | None) -> Any:
@@ -143,8 +139,8 @@ class Envelope(dict[str, Value]):
 class HttpResponse:
     """An HTTP response with an explicit status or headers, returned from a `@plugin.http` handler.
 
-    `body` can be a string, bytes, or any other value, which is sent as JSON. Raises `ValueError` if the
-    response cannot be sent, for example because the status is outside 200 to 599 or a header is invalid.
+    A `body` other than a string or bytes is sent as JSON. Raises `ValueError` if the response cannot be sent,
+    for example because the status is outside 200 to 599 or a header is invalid.
 
     Example:
 

@@ -24,9 +24,8 @@ V = TypeVar("V", covariant=True, default=Value)
 class Reply(Generic[T]):
     """A deferred reply. Return it from a method to answer the client when the pending call completes.
 
-    `ctx.call`, `ctx.background` and `Room.join` return one. The `call` attribute is the zero-based index of
-    the call within the handler. In `Reply[T]`, `T` is what the last handler returns, for generated client
-    types.
+    `ctx.call`, `ctx.background` and `Room.join` return one. The `call` attribute is the call's zero-based
+    index within the handler. In `Reply[T]`, `T` is what the last handler returns, for generated client types.
 
     Example:
 
@@ -93,10 +92,8 @@ class Result(Generic[V]):
     * `value`: the dict that the called method returned, `{"result": …}` for any other return value, or None.
       After `ctx.background`, it is the function's return value itself. `result[name]` is short for
       `result.value[name]`. If the parameter is annotated as `Result[T]`, it is the return value as a `T`.
-    * `error`: an error name from the client protocol, such as `refused` or `not_found`; empty on success.
-    * `reason`: a human-readable description of the error.
-    * `code`: the code of the `Refused` exception that the method raised, if any.
-    * `retry_after_ms`, `incident`: as in `ClientError`.
+    * `error`, `reason`, `code`, `retry_after_ms`, `incident`: as in `ClientError`. `error` is empty on
+      success.
 
     Example:
 

@@ -45,7 +45,7 @@ class Member:
     * `online`: whether a client is connected.
     * `is_bot`: whether the member is a `Bot`.
     * `roles`: the roles of the user's sessions in this room.
-    * `profile`: the data returned by the `@plugin.profile` handlers, such as a display name.
+    * `profile`: what the `@plugin.profile` handlers have returned.
 
     Example:
 
@@ -111,24 +111,21 @@ def shared[T](
 ) -> T:
     """Declare a field that is synchronized to clients: `gems: list[Cell] = shared([])`.
 
-    Clients receive the full value once, and then each change after it is committed. The field's class decides
+    Clients receive its value, and then each committed change. The field's class decides
     [who receives it](../concepts.md#choosing-how-to-sync-state). The options are for rooms.
 
-    * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
-      `dict[str, Pawn]`. Changes are sent at the room's `send_hz` and, as with `transient` fields, are not
-      committed individually: after a failover the values are up to half a second old.
+    * `fast`: for a dict that [changes many times a second](../realtime.md#fast-and-transient-fields). Changes
+      are sent at the room's `send_hz`, and a failover can roll them back by up to half a second.
     * `owner`: the field is a dict, and each entry goes only to the member or team that its key names.
-    * `seen_by`: the field is a dict of records, and this is the name of the property that holds each entry's
-      [audience](../teams.md#audiences). The property is never sent. If it is empty, nobody sees the entry.
+    * `seen_by`: for a dict of records, the property that holds each entry's
+      [audience](../teams.md#audiences).
     * `teams`: the field is a dict from member keys to their [teams](../teams.md#teams), such as `"#red"`.
     * `roles`: only members with one of these roles see the field.
-    * `at`: for fast fields, the names of the x and y coordinates in each entry. Members with a view
-      (`ctx.view`) see only the entries inside it.
-    * `deadline`: the field of a room holds Unix seconds or a `datetime`, or a dict or list of such times.
-      Cluster downtime, such as a restart or crash, is added to the times that had not yet passed, and to the
-      room's timers. A `datetime` without a time zone counts as UTC.
-    * `rewind_s`: for fast fields, how many seconds of published states to keep for lag compensation
-      (`ctx.rewind`), up to 2.
+    * `at`: for fast fields, the names of each entry's x and y. `ctx.view` filters by them.
+    * `deadline`: the field holds Unix seconds or a `datetime`, or a dict or list of such times. Cluster
+      downtime is added to the times that had not yet passed, and to the room's timers. A `datetime` without a
+      time zone counts as UTC.
+    * `rewind_s`: for fast fields, how many seconds of history to keep for `ctx.rewind`, up to 2.
 
     Example:
 
@@ -159,13 +156,10 @@ class RoomObject(Object):
     """The base class of rooms with state and game logic. Subclass it and apply `@plugin.room`.
 
     The room is authoritative: its methods decide who may join and what is sent, and clients cannot send
-    messages or set volatile values in it directly. Each method runs as a transaction on the room object, and
-    `ctx.room()` returns the room itself.
+    messages or set volatile values in it directly. In its methods, `ctx.room()` returns the room itself.
 
-    The server calls the `on_…` lifecycle handlers; override the ones you need. No other method name may start
-    with `on_`, unless the method is decorated with `@method` or `@every`.
-
-    Its methods can be the targets of [timers and calls](../rooms.md#timers-and-calls).
+    Override the `on_…` handlers that you need. No other method name may start with `on_`, unless it has
+    `@method` or `@every`.
 
     Example:
 
@@ -199,20 +193,19 @@ class RoomObject(Object):
     def on_join(self, ctx: Context, member: Member) -> None:
         """Called when a user joins. Raise `Refused` to reject the user.
 
-        Additional parameters are filled from the fields of the client's join request. It is an
+        Additional parameters receive the fields of the join request. It is an
         [access check](plugins.md#access-checks).
         """
 
     def on_start(self, ctx: Context) -> None:
-        """Called when the start conditions of `@plugin.room` are met, and on every `ctx.room().start()`."""
+        """Called when the room starts, by the rules of `@plugin.room` or by `Room.start`."""
 
     def on_watch(self, ctx: Context, member: Member) -> None:
         """Called when a spectator joins. Raise `Refused` to reject the spectator.
 
-        A room accepts spectators only if its class overrides this method. A client spectates by joining with
-        the room's name and `watch=True`; for a member, that is an ordinary join. Spectators see the public
-        state, and the entries for `"#spectators"`. They take no seat, are not listed as members, and cannot
-        call the room's methods. Additional parameters are filled, and its result is read, as in `on_join`.
+        A room accepts [spectators](../rooms.md#spectators) only if its class overrides this method. For a
+        member, `watch=True` is an ordinary join. Spectators take no seat, are not listed as members, and
+        cannot call the room's methods. Parameters and the result are as in `on_join`.
         """
 
     def on_lost(self, ctx: Context, member: Member) -> None:
@@ -276,11 +269,12 @@ def method(
     * `target`: another name for the object's field, or a function that returns the object's name or `Ref`,
       such as `lambda ctx, me: me.clan`. It runs on the caller, and can take arguments of the call.
     * `create`: a named object is created if it is missing. Rooms and avatars have neither this nor `target`.
-    * `fast`: for high-frequency player input, such as steering, which clients send with `room.input`.
-      [Inputs](realtime.md#inputs) get no reply, and can be lost.
-    * `step_hz`: for a fast method of which each input is one fixed step, as client-side prediction needs, the
-      rate at which clients send it. The inputs pass a [jitter buffer](realtime.md#the-jitter-buffer). The
-      rate is at most 120. A room can have one such method, and needs a tick of at least `step_hz` / 6.5 Hz.
+    * `fast`: for frequent [inputs](realtime.md#inputs), which clients send with `room.input`. They get no
+      reply, and can be lost.
+    * `step_hz`: the rate of a fast method whose inputs are
+      [fixed steps](../realtime.md#client-side-prediction), at most 120. The inputs pass a
+      [jitter buffer](realtime.md#the-jitter-buffer). A room can have one such method, and needs a tick of at
+      least `step_hz` / 6.5 Hz.
 
     Example:
 
@@ -327,8 +321,8 @@ def method(
 def every(*, hz: float) -> Callable[[F], F]:
     """Declare a `RoomObject` method as a tick handler that runs `hz` times a second.
 
-    The signature is `def tick(self, ctx)`, and `ctx.dt` is the time since the previous tick. Ticks run only
-    while the room has members. Each room ticks in its own transaction.
+    The signature is `def tick(self, ctx)`. Ticks run only while the room has members. Each room ticks in its
+    own transaction.
 
     Example:
 

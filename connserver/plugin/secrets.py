@@ -36,15 +36,14 @@ class SecretUnavailable(ConnServerError):
 
 
 def secret(name: str) -> str:
-    """Return a secret, such as an API key or the key with which a provider signs its webhooks.
+    """Return a [secret](../secrets.md), such as an API key.
 
     The value is the one stored with `cs-cluster secret set NAME`, or else that of the environment variable
     `NAME`. If there is neither, the handler fails with an incident that says how to set it.
 
     Call this where the value is used: in a handler, in `on` or `key`, or in a background function. Stored
-    secrets are not available while the plugin is imported. Do not put the value in a field or in the
-    arguments of `ctx.call`, because those are written to disk, or in the reason of `Refused`, which the
-    caller receives.
+    secrets are not available while the plugin is imported. Keep the value out of fields and the arguments of
+    `ctx.call`, which are written to disk, and out of `Refused`, which the caller receives.
 
     Example:
 

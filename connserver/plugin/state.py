@@ -9,8 +9,8 @@ from connserver.protocol.objects import Object
 class GameState(Object):
     """The base class of game-wide state, such as events, prices and switches. Apply `@plugin.state`.
 
-    The server creates one object of the kind. Every handler reads it with `Context.state`, and all clients
-    receive its `shared` fields. See [Game state](state.md).
+    Every handler reads its one object with `Context.state`, and all clients receive its `shared` fields. See
+    [Game state](state.md).
 
     Example:
 

@@ -37,14 +37,14 @@ NO_DEFAULT: Final = object()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
-    """Limits for an argument, which are checked before the handler runs. Use it with `typing.Annotated`.
+    """Limits for an argument, in `typing.Annotated`, which are checked before the handler runs.
 
     A call that violates them is rejected with the error `bad_argument`. They can also annotate the items of
     a list or dict, and the members of a dataclass or `TypedDict`. They have no effect on the fields of
     objects, unlike the constraints of annotated-types, pydantic and msgspec.
 
     * `min_length`, `max_length`: the number of characters, bytes, items or keys.
-    * `min`, `max`: the smallest and the largest allowed number.
+    * `min`, `max`: inclusive limits for a number.
 
     Example:
 

@@ -25,8 +25,7 @@ class Object:
     A field with a default is optional. Each object gets its own copy of the default. Values are validated
     against the annotations when the handler returns. A `functools.cached_property` holds what is not stored.
 
-    A handler receives objects as `me` and from `ctx.objects`. It must not keep them after it returns; keep a
-    `Ref` instead.
+    A handler must not keep objects after it returns; keep a `Ref` instead.
 
     Example:
 

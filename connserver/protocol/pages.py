@@ -13,7 +13,7 @@ class Page(Generic[PageItem]):
     """The result of `ctx.objects.search`.
 
     * `items`: what `show` has returned for each object, in order.
-    * `next`: the value of `after` for the following page, or None if this is the last one.
+    * `next`: the `after` for the following page, or None on the last one.
 
     Example:
 

@@ -21,8 +21,8 @@ _FORMATTED = re.compile("[0-9a-f]{16}")
 class Ref(str, Generic[K]):
     """A reference to an object in any partition: a string that holds the object's ID.
 
-    Use a type argument to name the kind, as in `Ref[Player]`. `Ref(value)` accepts an object, or an ID as an
-    integer, 16 hex digits or decimal `partition:local`. Any other string raises `ValueError`.
+    `Ref[Player]` also names the kind. `Ref(value)` accepts an object, or an ID as an integer, 16 hex digits
+    or decimal `partition:local`. Any other string raises `ValueError`.
 
     The `named` attribute is the name from which the ID was derived, if the reference came from
     `ctx.objects.named` or `ctx.objects.user`. It is empty once the reference has been stored or sent.
