@@ -34,8 +34,7 @@ class Client:
 
     * `user`: the login name.
     * `oid`: the ID of the user object.
-    * `address`: the IP address from which it logs in and resumes.
-    * `build`: the build number with which it logs in and resumes.
+    * `address`, `build`: the IP address and build number with which it logs in and resumes.
     * `closed`: the reason why the server closed the connection; empty while it is open.
 
     Example:
@@ -100,7 +99,7 @@ class Client:
     def start(self, msg: str, /, **fields: Any) -> Callable[[], dict[str, Any]]:
         """Send a request without waiting, and return a function that gets its reply as `Client.call` does.
 
-        Use it in `TestWorld.hold`, where a reply may arrive only after the block.
+        In `TestWorld.hold`, the reply may arrive only after the block.
         """
         number = self._ask(msg, fields, waits=False)
 
@@ -155,7 +154,7 @@ class Client:
         return self._acks.get(room, 0)
 
     def events(self) -> list[dict[str, Any]]:
-        """Return the events received since the previous call to this method, in order."""
+        """Return the events received since the previous call, in order."""
         events, self.received = self.received, []
         return events
 

@@ -25,13 +25,12 @@ WORKER_LOOP = asyncio.AbstractEventLoop()  # type: ignore[abstract]
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One commit of one partition group in a `TestWorld`.
+    """One commit of one partition `group` in a `TestWorld`.
 
     * `number`: the position of the commit, counted from 1 across all groups.
-    * `group`: the number of the group.
-    * `causes`: the handlers whose changes the commit contains, in order, such as `"trade.buy"` or
-      `"world.pick_up"`. If no handler ran, it names the operation instead: `"login"`, `"room.send"`, or
-      `"confirmed"` when another group acknowledged a call.
+    * `causes`: the handlers whose changes the commit contains, in order, such as `"trade.buy"`. If no handler
+      ran, it names the operation instead: `"login"`, `"room.send"`, or `"confirmed"` when another group
+      acknowledged a call.
 
     Example:
 
