@@ -2,6 +2,9 @@
 
 Failures are counted per *source*: a device that has proved the password before, or else a network. A source
 only ever delays itself, until so many sources have failed that the table is full. That bounds the total.
+
+Once an account has `ATTACK_FAILURES` recent failures, every wrong password causes a wait, which quadruples
+from one minute to a day.
 """
 
 from __future__ import annotations
