@@ -5,6 +5,8 @@ Authentication precedes every effect of a request, be it a login, a token renewa
 bans and limits are checked when it takes effect. These requests wait in the same way for a lent object,
 and logins for their turn in the waiting line.
 
+Rate limits apply before the function, and bans and `@plugin.admit` after it.
+
 Invariant: nothing here is stored. A gateway resends its unanswered requests whenever it connects to a worker.
 """
 
