@@ -141,6 +141,8 @@ def client_command(context: click.Context, gateway: str | None, encoding: str, a
     A line is either `method field=value …` or a complete message in the connection's encoding (in the classic
     encoding, separate fields with \\n). Press Ctrl-D to exit.
 
+    If the game's gate checks builds, begin with a line such as `hello build=12`.
+
     \b
     Examples:
       cs-cluster client
