@@ -3,6 +3,8 @@
 Nothing here is stored. A login carries the time at which its gateway received it, and gateways resend their
 unanswered logins, so the order survives failovers and splits.
 
+A login creates its user object only at its turn. A kick makes a waiting client log in again.
+
 A login has three positions:
 
 * Its *index* in this group's line counts from 0.
