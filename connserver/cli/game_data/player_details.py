@@ -29,7 +29,9 @@ from connserver.errors import ConnServerError, NotFound
 def show_command(context: click.Context, /, user: str, is_login: bool, as_json: bool, **past: str) -> None:
     """Show a player's names, bans, mutes, linked identities, avatars and payments.
 
-    Payments other than those of `Purchases` are listed only if `history_days` is set under [storage].
+    The payments of `Purchases` are listed for as long as the player exists, and others only for the
+    `history_days` under [storage]. The last ten distinct refusals of receipts are listed for 30 days, as in
+    the console.
 
     With --at, --before or --from, it reads the backups instead, and also prints the player's objects.
 

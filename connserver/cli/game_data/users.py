@@ -69,7 +69,8 @@ def user_command() -> None:
     "--search",
     metavar="TEXT",
     default="",
-    help="List only users whose login name, account name or display name contains this text.",
+    help="List only users whose login name, account name or display name contains this text. "
+    "Accents are ignored.",
 )
 @click.option(
     "--after", default="", metavar="NEXT", help="Pagination cursor: the `next` value of the previous page."
