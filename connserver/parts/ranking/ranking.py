@@ -5,6 +5,9 @@ knows the keys of the player's rows, so a board (see `boards`) needs no index of
 that changes the standing reaches it. Everything else that concerns one player also passes through the
 standing.
 
+A late score replaces no newer score or profile, and undoes no later removal. After its season's end, a late
+`remove` still applies to that season, and a late `clear` only logs a warning.
+
 Invariant: a prize stays in the winner's standing until its handler has succeeded or refused it.
 """
 
