@@ -23,7 +23,7 @@ UNCLAIMED: Final = ("listed", "waiting", "unlock")
 
 
 class SaleRow(AdminRecord):
-    """A store's purchase. docs/reference/purchases.md explains each `state`."""
+    """A store's purchase. `cs-cluster purchase list --help` explains each `state`."""
 
     store: str
     id: str

@@ -2,6 +2,8 @@
 
 Every step can run twice or late, so each one reads the record's state first. Steps return their errors,
 because raising would roll back what they have recorded.
+
+An unfinished purchase is continued after `FIRST_RETRY_S`, and then at doubling intervals up to `MAX_RETRY_S`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Limits each player's requests to the stores, whose quotas all players share."""
+"""Limits each player's requests to the stores, whose quotas all players share.
+
+In five minutes, a player can place 10 unpaid or 100 failed orders, and can redeem 30 orders or invalid
+receipts, or 300 valid ones.
+"""
 
 from __future__ import annotations
 
