@@ -1,4 +1,8 @@
-"""Begins purchases in an `OrderingStore`, and refuses to sell an unlock that a player has."""
+"""Begins purchases in an `OrderingStore`, and refuses to sell an unlock that a player has.
+
+An order beyond the limits on open ones replaces the earliest, if that is unapproved and `REPLACE_AFTER_S`
+old. Otherwise, or if the store refuses a second order, the player gets `order_pending`.
+"""
 
 from __future__ import annotations
 
