@@ -147,7 +147,9 @@ class AppStore(Store):
             raise Refused("bad_receipt", "this is from StoreKit testing in Xcode; use the sandbox instead")
         if not self._signatures.trusted_root(jws):  # Apple may have a new root
             raise Refused(
-                "unsupported_receipt", "this transaction's root certificate is not in AppStore's roots"
+                "unsupported_receipt",
+                "this transaction's root certificate is not in AppStore's roots; if Apple has replaced its "
+                "root, list the old and new fingerprints there",
             )
         if (signed := self._signatures.verify(jws)) is None:
             raise Refused("bad_receipt", "this is not a transaction that the App Store has signed")
