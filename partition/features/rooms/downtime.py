@@ -32,7 +32,10 @@ IDLE_CHECKPOINT_INTERVAL_S: Final = 10.0
 MIN_OUTAGE_S: Final = 1.0
 """A shorter pause, such as a planned failover, is not worth rewriting every empty room."""
 RECONNECT_GRACE_S: Final = 10.0
-"""How long rooms wait for their members once clients can connect again. Client libraries retry within 5 s."""
+"""How long rooms wait for their members once clients can connect again. Client libraries retry within 5 s.
+
+An empty room can also gain up to this much time.
+"""
 POLL_INTERVAL_S: Final = 0.25
 RESTART_S: Final = 2.0
 """After an outage longer than this, rooms also wait for members who disconnected before it, because a
