@@ -22,6 +22,7 @@ from partition.messages.operations import Binding
 from partition.messages.world_operations import Controller
 
 MAX_INPUTS_PER_PLAYER: Final = 32
+"""Beyond this many waiting inputs, the oldest is dropped, unless it is the last move."""
 
 STALE_S: Final = 0.5
 """An input that has waited for this long is dropped if its player has sent a newer one of the same kind."""

@@ -7,6 +7,9 @@ The credit goes to these in turn, and each leaves a part of it to the next:
 3. Other rows of the backlog, the nearest first.
 4. The whole backlog in round-robin order, so that every row is sent eventually.
 
+Events get about a third of the budget, and the nearest entities are 35 to 70. The player's own avatar and
+removals never wait.
+
 Nothing is sorted per player: distance is measured in widening squares, each of which is a mask.
 """
 
