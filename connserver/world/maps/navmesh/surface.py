@@ -1,7 +1,9 @@
 """Finds the tiles that a mesh's triangles touch, and which triangles are connected.
 
 Connections follow from the geometry and not from shared vertices, because Unity repeats the vertices of each
-polygon, and its polygons meet in T-junctions.
+polygon, and its polygons meet in T-junctions. Polygons are connected where they share part of an edge or
+overlap, within MAX_STEP of height. Regions with *Use Edge Connections* are also connected within Godot's edge
+connection margin; see `gaps`.
 """
 
 from __future__ import annotations
