@@ -15,7 +15,8 @@ Invariants:
 
 * A failure yields no substitute ground. Without a stand-in the chunk stays unknown, so nothing is built on
   it, and its spawn points keep their entities.
-* A handler does not repeat a job in `_failed`. It gets the incident of the earlier failure.
+* A handler does not repeat a job in `_failed`. It gets the incident of the earlier failure. The thread
+  retries it with each `keep_only`, which is every `terrains.UNLOAD_INTERVAL_S`.
 * The thread only runs jobs. The cache and the terrains change on the event loop.
 """
 
