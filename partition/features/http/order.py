@@ -1,7 +1,8 @@
 """Keeps the webhooks of a route and object behind a parked one, so that a refund follows its payment.
 
 A waiting request is a failed entry with the error `WAITING`, so it is stored, listed and restored like one.
-Each entry that ends releases the next.
+Each entry that ends releases the next. Nothing waits behind a possible duplicate, or behind a request whose
+`on` or `key` has failed.
 """
 
 from __future__ import annotations
