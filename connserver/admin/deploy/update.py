@@ -1,7 +1,7 @@
 """Carries out the steps of an update, and undoes them if one fails. All effects go through `Machines`.
 
 A single server runs this itself. For several, it runs on the developer's machine, and a server that loses
-its connection during a stop continues with `rescue`.
+its connection during a stop continues with `rescue`, after `session.SILENCE_S` without a message.
 
 Invariant: what a failure's message says about the serving version was observed afterwards.
 """
