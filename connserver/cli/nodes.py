@@ -91,7 +91,8 @@ def invite(
 ) -> None:
     """Print the command with which a new machine joins the cluster.
 
-    Its token works once and expires. Keep it private: whoever uses it receives the cluster's secrets.
+    Its token works once, and expires after --minutes or when this machine stops. Keep it private: whoever
+    uses it receives the cluster's secrets.
 
     A cluster that runs on 127.0.0.1 is first opened to the network: it gets a secret, and this machine keeps
     one node, which restarts.
@@ -155,7 +156,7 @@ def join(
 
     It downloads the settings, secrets, plugins and web files into the current directory, checks that the node
     can run here, has the cluster add it, and starts it in the background. If it fails or is interrupted, run
-    it again.
+    it again. A machine with the address of a dead node becomes that node.
 
     \b
     Example:

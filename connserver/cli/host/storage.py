@@ -42,7 +42,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
 
     From the embedded PostgreSQL, the objects and the history are copied, cluster.toml is updated, and the
     nodes restart one at a time. If the current database is lost, the workers refill the new one. The move
-    continues if you interrupt the command.
+    continues if you interrupt the command. Without --dsn-file, the DSN is saved in database.secret.
 
     To replace a broken embedded database with a new embedded one instead, move `storage/` out of the
     cluster's state directory while the cluster runs.
