@@ -4,6 +4,9 @@ The archive has the newest state of each group, and a consistent state of all gr
 earlier. If calls between groups are half done in the newest states, whatever they transfer would be lost or
 duplicated. The same holds for surviving logs, because each may lack its group's last commits.
 
+There is no rewind if the states cannot disagree (one group, or a complete archive without half-done calls),
+if the archive is lost, with --newest or --from, or if a log survives and archiving had stalled.
+
 A rewind is one transaction, which supersedes the logs of all groups. The groups can therefore be recovered
 one at a time afterwards, and an interrupted recovery still ends in the same state.
 """

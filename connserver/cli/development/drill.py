@@ -66,6 +66,9 @@ def drill_command(
 
     The supervisor restarts the killed processes. The drill's rooms are deleted after ten minutes.
 
+    The sessions can log in with `hmac`, with `anonymous` if there is no login handler, and with `plugin` if
+    the game uses `Accounts`. Otherwise, run drills on a second cluster.
+
     \b
     Examples:
       cs-cluster drill
