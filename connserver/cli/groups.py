@@ -41,9 +41,10 @@ def group_command() -> None:
 def grow_command(context: click.Context, count: int | None, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Split the largest groups until there are COUNT, and spread their primaries across the nodes.
 
-    By default, the groups are doubled for as long as the machines have two CPU cores for each. Memory and
-    ports are checked first. The cluster stays online, also under overload; players see a pause with each
-    split. Splits cannot be undone. The command can be interrupted and repeated.
+    By default, the groups are doubled for as long as the machines have two CPU cores for each, up to 64.
+    Every machine counts as the smallest one. Memory and ports are checked first. The cluster stays online,
+    also under overload; players see a pause with each split. Splits cannot be undone. The command can be
+    interrupted and repeated.
 
     \b
     Examples:
@@ -111,6 +112,7 @@ def split_command(context: click.Context, group: int, yes: bool, as_json: bool) 
 
     The cluster stays online; players see a short pause, as in a `failover`. A split cannot be undone.
     Once confirmed, it finishes even if the command is interrupted; `cs-cluster status` shows its progress.
+    Unlike `group grow`, it neither checks memory and ports nor spreads the primaries.
 
     \b
     Example:

@@ -1,4 +1,7 @@
-"""Checks that the machines have enough memory for a series of splits."""
+"""Checks that the machines have enough memory for a series of splits.
+
+A new worker needs the memory of an empty one and half of its source's data. RESERVED_SHARE must stay free.
+"""
 
 from __future__ import annotations
 

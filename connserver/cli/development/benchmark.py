@@ -160,6 +160,9 @@ def bench_command(
     In --args, --before and --login, %n is replaced by the client's number. CPU usage is that of the cluster's
     processes, and is reported only if they all run on this machine.
 
+    With --script, measuring starts one second after the last login. A call's latency ends with its reply,
+    and an input's with the state update that acknowledges it.
+
     \b
     Examples:
       cs-cluster bench
