@@ -163,6 +163,8 @@ def bench_command(
     With --script, measuring starts one second after the last login. A call's latency ends with its reply,
     and an input's with the state update that acknowledges it.
 
+    To run it from another machine, raise the cluster's `logins_per_minute` and `new_users_per_hour`.
+
     \b
     Examples:
       cs-cluster bench
