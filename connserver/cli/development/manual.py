@@ -15,7 +15,8 @@ def docs_command() -> None:
     """Open the documentation in a browser, and print its URL.
 
     The pages are rendered on first use into $XDG_CACHE_HOME/connserver/docs (by default under ~/.cache), and
-    work offline. Without a graphical desktop, only the URL is printed.
+    work offline. Without a graphical desktop, only the URL is printed. A browser that is a snap may not read
+    hidden directories, so run `XDG_CACHE_HOME=~/manual cs-cluster docs` for it.
 
     \b
     Example:
