@@ -1,4 +1,8 @@
-"""Reports mistakes that would only show later, such as a list that all rooms share."""
+"""Reports mistakes that would only show later, such as a list that all rooms share.
+
+With its neighbors, it looks for checks that would stop nobody, declarations without effect, state that is
+shared by accident, and anything on which nodes could disagree, such as a path outside the plugin.
+"""
 
 from __future__ import annotations
 

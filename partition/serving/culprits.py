@@ -7,6 +7,12 @@ a new login or another message does not evade it. The three numbers of its sourc
 2. The *sender*: the player who has caused the run, or else the anonymous request or the partition.
 3. The *code*: hashes of the plugin's digest and of the handler's name.
 
+Two crashes by one sender on one object refuse that pair; the `*_CRASHES` constants give the wider scopes.
+For everybody, at most two count per sender, object and address, and the count restarts after 100 runs and ten
+minutes without a crash. A player's refusal in all handlers spares payments. A timer counts against the player
+who caused it, a room's tick against its first member, and other ticks against their partition. Addresses
+count only in the player's own group, and not for timers or loopback.
+
 Invariant: a handler is refused for everybody only after crashes with three senders, addresses and objects.
 """
 

@@ -1,4 +1,7 @@
-"""Chooses the order in which workers import a new version, and finds out what it did to one that was lost."""
+"""Chooses the order in which workers import a new version, and finds out what it did to one that was lost.
+
+They import it one at a time, so that a bad version can crash only one.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,8 @@ def ready_workers(admin: Admin, group: int, *, skip_others: bool = False) -> lis
                 continue
             raise Retryable(
                 f"worker w-{node}-{group} is not ready, and a new version could crash a second one; try "
-                f"again when `cs-cluster status` shows it as ready, or after stopping {node}; {BLOCK_PLUGIN}"
+                f"again when `cs-cluster status` shows it as ready, or after stopping {node}, or leave its "
+                f"group out with --groups; {BLOCK_PLUGIN}"
             )
         workers.append(worker)
     return workers
