@@ -63,7 +63,8 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
     """Set or replace the secret NAME. It takes effect at once, without a restart.
 
     The value is read from a prompt, from standard input or from a file, and never from the command line,
-    where other users and the shell's history could see it. One trailing line break is removed.
+    where other users and the shell's history could see it. A byte order mark and one trailing line break are
+    removed, or all surrounding whitespace at the prompt.
 
     \b
     Examples:
