@@ -81,5 +81,6 @@ leave_out_option = click.option(
     "--leave-out",
     multiple=True,
     metavar="ENTRIES",
-    help="Do not apply these entries of the ledger again: an ID, a type such as ban, ban:game, or all.",
+    help="Do not apply these entries of the ledger again: an ID, a type such as ban, a type and source "
+    "such as ban:game or payment:/pay, secret, secret:NAME, or all. Repeatable.",
 )
