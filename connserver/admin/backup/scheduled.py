@@ -1,6 +1,7 @@
 """A host's `backup` process: runs the parts of the job side by side, and reports their state.
 
 The backup directory is the only record that the job needs, so the process can be killed at any time.
+Failed uploads are retried within five minutes, and full backups within an hour.
 """
 
 from __future__ import annotations

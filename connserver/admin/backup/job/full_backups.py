@@ -1,5 +1,7 @@
 """Takes and verifies a machine's full backups: on schedule, and whenever the increments need a new base.
 
+They need one if a step is lost, the machine misses 15 minutes of changes, or the database is replaced.
+
 Invariant: a file gets a name of the series only after it has been verified.
 """
 
