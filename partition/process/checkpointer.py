@@ -4,6 +4,9 @@ If the archive is on one of the cluster's machines, there is always a checkpoint
 up to it. Otherwise there is one while the archive cannot restore the group. The log is not trimmed meanwhile,
 so one checkpoint lasts for a whole outage.
 
+A checkpoint that is always kept is renewed daily, after a restart, split or plugin update, and when the log
+is as large as the group's data and at least 8 MiB.
+
 Invariant: an intact checkpoint is deleted only once another replaces it, or the archive has a later op.
 """
 
