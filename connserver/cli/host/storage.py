@@ -110,9 +110,10 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
 def free(context: click.Context, yes: bool) -> None:
     """Make room on this machine's full disk, even if PostgreSQL cannot start.
 
-    Until there is room, it deletes the rotated log files, the databases that a failover has replaced, the
-    whole change history of the embedded PostgreSQL, and then the oldest scheduled backups. It asks before
-    each step. The game data and the newest intact backup stay. A running cluster resumes by itself.
+    Until 512 MiB or a sixteenth of the disk is free, it deletes the rotated log files, the databases that a
+    failover has replaced, the whole change history of the embedded PostgreSQL, and then the oldest scheduled
+    backups. It asks before each step. The game data, the audit log and the newest intact backup stay. A
+    running cluster resumes by itself.
 
     \b
     Example:
