@@ -273,7 +273,8 @@ def user_history_command(
     """Show the actions performed by or on user NAME.
 
     This includes what others did to the user, such as a ban. Each action is listed with all of its changes,
-    including those to other users' objects. Requires `history_days` under [storage].
+    including those to other users' objects. Timers are omitted, but not what their runs changed. Requires
+    `history_days` under [storage].
 
     TIME is like 2h, 14:05 or "yesterday 6pm UTC". In scripts and with --yes, it needs its zone.
 
