@@ -1,4 +1,8 @@
-"""Decides when a sample of the stored values is enough for a check, and draws it."""
+"""Decides when a sample of the stored values is enough for a check, and draws it.
+
+A sample is enough for a kind whose types and migrations are provably unchanged. A migration that opens a
+file, imports inside a function, or is written in C++ prevents that proof.
+"""
 
 from __future__ import annotations
 
