@@ -3,6 +3,9 @@
 The upgrade publishes a *claim*: any step after the first. Its nodes then request the turn, and grant it once
 all others have acknowledged that (`gossip.settings.rollout`). Of two simultaneous claims, the one that sorts
 later is withdrawn. The host still runs the previous release at this point.
+
+The upgrade waits up to a minute while another machine is down, restarting or catching up. A machine with a
+majority of a group's replicas does not wait, because no other can serve that group meanwhile.
 """
 
 from __future__ import annotations
