@@ -26,6 +26,8 @@ HEADER: Final = """\
 //
 //     var game = new %s(client);
 //     var match = await game.JoinMatch();
+//
+// Enum members are constants with the plain values. Compare numeric ones with Equals.
 namespace ConnServer
 {
     using System;

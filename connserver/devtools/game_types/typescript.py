@@ -49,6 +49,8 @@ def write_typescript(game: Game, module: str, *, with_values: bool = False) -> s
         f'//   import type {{ Game }} from "./{module}.js";',
         "//   const me = await Client.open<Game>(…);",
     ]
+    if game.enums and not with_values:
+        lines.append("// This file has no values, so write an enum's member as in `3 satisfies Rank.LEADER`.")
     for name, enum in game.enums.items():
         lines += _enum(name, enum, with_values)
     for name, members in game.records.items():
