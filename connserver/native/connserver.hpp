@@ -45,12 +45,16 @@ public:
 
     // information about the call
     std::uint64_t me() const { return me_; }
+    /// The current time, in Unix seconds.
     double now() { return about().now; }
+    /// Seconds since the previous tick of an `every` method; else 0.
     double dt() { return about().dt; }
     std::uint32_t partition() { return about().partition; }
     std::uint64_t session() { return about().session; }
     Ref<> user() { return Ref<>(about().user); }
+    /// The caller's login name.
     std::string user_name() { return std::string(text(about().user_name)); }
+    /// The caller's roles.
     std::vector<std::string> roles() {
         Reader reader(about().roles);
         return Type<std::vector<std::string>>::read(reader);
@@ -103,7 +107,8 @@ public:
         held_.erase(oid);
         check(host_.remove(raw_, oid));
     }
-    /// The objects of a kind in this partition whose fields have these values, ordered by id.
+    /// The objects of a kind in this partition whose fields have these values, ordered by id, as in
+    /// `where<K>({{"npc", true}})`. It reads them all in one step, so prefer it to a `get` for each.
     template <class K> std::vector<K *> where(const Fields &match = {}) {
         flush();
         Writer packed;
@@ -154,6 +159,7 @@ public:
         write_fields(packed, fields);
         check(host_.tell(raw_, user.oid, view(event), packed.view()));
     }
+    /// The room with this name, in any partition.
     Room room(const std::string &name);
     /// Set the calling session's area of interest: it receives positioned volatile values (`Room::update`
     /// with x and y) only within this circle.
@@ -174,7 +180,7 @@ public:
     void cancel_timer(const Ref<> &on, const std::string &name) {
         check(host_.timer_cancel(raw_, on.oid, view(name)));
     }
-    /// Write a line to the log at once, even if the call fails later.
+    /// Write a line to the log at once, even if the call fails later. `level`: such as CS_INFO.
     void log(std::int32_t level, const std::string &text, const Fields &facts = {}) {
         Writer packed;
         write_fields(packed, facts);
