@@ -42,6 +42,7 @@ from partition.messages.operations import Join
 from partition.objects.transaction import Blocked
 
 RETRY_S: Final = 1.0
+"""After `on_watch` has timed out, its watchers get no changes until a retry this much later."""
 MAX_TIMEOUTS: Final = 3
 """A room closes after this many timeouts in a row, or an endless loop would keep stalling the group."""
 
