@@ -1,6 +1,7 @@
 """Lets an operator's command wait for a lent object, or for the result of the transaction that it starts.
 
 Commands wait in memory. One that has given up is never executed later, because the operator may repeat it.
+A command goes ahead of the transactions that wait for its object, and gives up after four seconds.
 """
 
 from __future__ import annotations
