@@ -1,6 +1,7 @@
 """Encrypts cursors. One holds the ID and a field of a page's last object, which `show` may have withheld.
 
-The first group stores the key, because a client may ask any group for the next page.
+The first group stores the key, because a client may ask any group for the next page. A cursor works
+for one kind and `order_by`, until the schema or that field's type changes.
 """
 
 from __future__ import annotations
