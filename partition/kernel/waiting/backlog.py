@@ -4,7 +4,8 @@ First, the player's requests are refused if they would add work for a method tha
 loses nothing. It also bars the calls that lead to that method, but not other timers. Far beyond that,
 further failures are final. In a worker that has reached its memory limit, refusals begin at once.
 
-Every limit applies to each method separately, so that one bug costs no other method its retries.
+Every limit applies to each method separately, so that one bug costs no other method its retries. The calls
+that a timer makes count for no player.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ instead of waiting in it.
 
 A call that is stored elsewhere *keeps its place* in memory: one that waits for another object than its
 target, and a failed transaction while it collects its objects again. Its ID in the queue is AWAY.
+
+The built-in parts order their own calls. Their parked calls hold up nothing, and a game's parked calls do not
+refuse their requests.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Remembers the work that can no longer run, until an operator has compensated for it."""
+"""Remembers the work that can no longer run, until an operator has compensated for it.
+
+Besides the cases in docs/reference/handlers.md, that is:
+
+* A user's `on_delete`, if the handler no longer exists or a new user has the name. That of an avatar stays
+  parked until the new user joins its world.
+* A transaction's change of an object that was damaged or recovered during the loan.
+"""
 
 from __future__ import annotations
 

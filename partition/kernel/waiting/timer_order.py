@@ -10,7 +10,7 @@ that it borrows, and nothing in a queue holds a loan.
 An object's timers serve all its players, and its requests wait for them. Unlike a call, a timer therefore
 *yields* its place once it is parked, or when it has failed in a method that is failing.
 It also yields to a request after FAILURES_BEFORE_REQUESTS, and to anything after
-BLOCKED_TIMER_S, unless a group is down.
+BLOCKED_TIMER_S, unless a group is down. A timer that times out delays later ones by about five seconds.
 """
 
 from __future__ import annotations
