@@ -32,7 +32,7 @@ class Accounts(Part):
         plugin = Plugin("game", "1.0")
         Accounts(plugin, "account")
 
-    [Players and accounts](../players.md) explains the setup. Clients call
+    [Players, accounts and login](../players.md) explains the setup. Clients call
     [methods](players.md#client-methods) such as `account.register`, and can sign in with the
     [`providers`](sign-in.md).
 

@@ -80,6 +80,7 @@ class Ranking(Part):
     * `lowest`: whether lower scores rank higher. It cannot change while scores are stored.
     * `season`: the schedule on which a new season starts with an empty board.
     * `prize`: an internal method that runs for each of the top `winners` players after the season has ended.
+      It takes `place` and `score`. Only a player who was submitted under their login name gets it.
     * `review_s`: how long prizes wait after the end of a season, so that cheaters can be removed first. They
       always wait for at least a minute.
     * `former_season`, `switch_on`: these [change the schedule](seasons.md#the-schedule-of-a-ranking).
