@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.admin.host.checks.prerequisites import missing_name, other_game
+from connserver.admin.host.checks.prerequisites import missing_name
 from connserver.admin.host.database import is_running
 from connserver.admin.host.startup_progress import progress
 from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.development.typed_lines import can_answer, typed_lines
 from connserver.cli.find import load
-from connserver.cli.host.deletions import confirm_start, yes_option
+from connserver.cli.host.deletions import confirm_start, confirm_takeover, yes_option
 from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.output import console, echo, json_option, print_json, words
 from connserver.cli.screen import as_typed
@@ -141,8 +141,9 @@ def dev_command(
             f"{config.file} has nodes on several machines, but `dev` runs all nodes on one; use "
             "`cs-cluster up`"
         )
-    for notice in filter(None, (missing_name(config), other_game(config))):
+    if notice := missing_name(config):
         echo(notice, err=True)
+    confirm_takeover(config, yes=yes)
     if is_running(config):
         raise ClusterError(f"{config.cluster.name} is already running; stop it with `cs-cluster down`")
     confirm_start(config, yes=yes)

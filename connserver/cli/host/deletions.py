@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from connserver import system
-from connserver.cli.confirmation import ask_or_abort
+from connserver.admin.host.checks.prerequisites import other_game_file
+from connserver.cli.confirmation import ask_or_abort, confirm
 from connserver.cli.development.typed_lines import can_answer
 from connserver.cli.output import ChangingText, echo
 
@@ -17,7 +18,10 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
 yes_option = click.option(
-    "--yes", is_flag=True, is_eager=True, help="Do not ask for confirmation if the change deletes data."
+    "--yes",
+    is_flag=True,
+    is_eager=True,
+    help="Do not ask for confirmation if the change deletes data, or takes over another directory's.",
 )
 
 
@@ -35,6 +39,16 @@ def announce(lines: Sequence[str], question: str, *, yes: bool) -> None:
         echo(line, err=True)
     if lines and not yes and is_attended():
         ask_or_abort(question)
+
+
+def confirm_takeover(config: ClusterConfig, *, yes: bool) -> None:
+    """Require consent before a copy of a game's directory runs on the original's data."""
+    if other := other_game_file(config):
+        confirm(
+            f"The game data of {config.cluster.name} belongs to {other}, which last started it. To give this "
+            "directory its own data, set a different `name` under [cluster]. Take over that data instead?",
+            yes=yes,
+        )
 
 
 def confirm_start(config: ClusterConfig, *, yes: bool) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from connserver import system
-from connserver.admin.host.checks.prerequisites import file_faults, full_disks, missing_name, other_game
+from connserver.admin.host.checks.prerequisites import file_faults, full_disks, missing_name
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
@@ -25,7 +25,7 @@ from connserver.admin.restore.journal import is_restoring
 from connserver.admin.restore.switch import await_restore, clear_abandoned_staging, settle_before_start
 from connserver.cli.find import load
 from connserver.cli.host.copies import announce_copy
-from connserver.cli.host.deletions import confirm_start, yes_option
+from connserver.cli.host.deletions import confirm_start, confirm_takeover, yes_option
 from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, echo, json_option, print_json
@@ -263,9 +263,11 @@ def _check_start(config: ClusterConfig, *, yes: bool) -> None:
     """Refuse a start that cannot work, print warnings, and confirm what cannot be undone."""
     if faults := file_faults(config):
         raise ConfigError(faults)
-    for check in (missing_name, other_game, full_disks, unfinished_upgrade):
+    for check in (missing_name, full_disks, unfinished_upgrade):
         if warning := check(config):
             echo(warning, err=True)
+    # A service names its file for good, and must start unattended.
+    confirm_takeover(config, yes=yes or NOTIFY_SOCKET in os.environ)
     if not is_running(config):
         confirm_start(config, yes=yes)
 

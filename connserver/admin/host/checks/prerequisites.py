@@ -227,16 +227,6 @@ def other_game_file(config: ClusterConfig) -> Path | None:
     return None
 
 
-def other_game(config: ClusterConfig) -> str:
-    """Return a warning if two games share a cluster name, and therefore their game data; else ""."""
-    if (last := other_game_file(config)) is None:
-        return ""
-    return (
-        f"This reuses the game data of {last}, because both clusters are called {config.cluster.name!r}. A "
-        "different `name` under [cluster] gives this one its own game data."
-    )
-
-
 def missing_name(config: ClusterConfig) -> str:
     """Return a warning if cluster.toml does not name its cluster; else ""."""
     try:
@@ -273,8 +263,8 @@ def full_disks(config: ClusterConfig) -> str:
 
 
 def remember_file(config: ClusterConfig, folder: Path) -> None:
-    """Record which cluster.toml runs the game data in this folder, for `other_game`."""
-    with suppress(OSError):  # the disk can be full; this is only for a message
+    """Record which cluster.toml runs the game data in this folder, for `other_game_file`."""
+    with suppress(OSError):  # the disk can be full
         replace_file(folder / LAST_FILE, str(config.file.absolute()), sync=False)
 
 

@@ -1,4 +1,4 @@
-"""Which cluster a command acts on after its cluster.toml was broken or changed."""
+"""Which cluster a command acts on after its cluster.toml was broken, changed or copied."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.host.checks.prerequisites import remember_file
 from connserver.admin.host.started import UNREADABLE_DSN, remember_state_dir
 from connserver.cli import group
 from connserver.cli.find import load_started
 from connserver.config import ClusterConfig, Locations, load_cluster
-from connserver.errors import ConfigError
+from connserver.errors import ClusterError, ConfigError
 from connserver.storage.lock import StateLock
 from connserver.supervisor.interface.settings import write_settings
 
@@ -128,3 +129,15 @@ def test_the_logs_of_a_stopped_cluster_are_shown(options) -> None:
     FILE.write_text("broken")
     result = CliRunner().invoke(group, ["logs", *options])
     assert "a-7" in result.stdout and "is broken" in result.stderr
+
+
+@pytest.mark.parametrize("command", [["up"], ["up", "--detach"], ["dev"], ["service", "install"], ["reset"]])
+def test_a_copy_does_not_take_the_data_of_the_original(command, running, monkeypatch) -> None:
+    start(locks=running)
+    original = load_cluster(FILE)
+    remember_file(original, Locations(original).cluster_dir)
+    Path("copy").mkdir()
+    monkeypatch.chdir("copy")
+    FILE.write_text(GOOD)
+    with pytest.raises(ClusterError, match="which last started it"):
+        CliRunner().invoke(group, command, catch_exceptions=False)
