@@ -48,7 +48,8 @@ def test_a_bad_update_is_taken_back_and_that_is_undone(game: Game) -> None:
     game.configure(f"{BACKUPS}[storage]\nhistory_days = 1\n")
     supervisor = game.cluster.up().process
     game.ship_typo_at_500()
-    assert "before `reload game`" in game.run("restore", "--before", "update", "--dry-run")
+    plan = game.run("restore", "--before", "update", "--dry-run")
+    assert "before `reload game`" in plan and "no change history" in plan
     assert "Confirm with --yes" in game.run("restore", "--before", "update", status=1)
     with HostTask(game.state, OperationRecord("restore", "test", 1, 1, "loading")):
         assert "another operation" in game.run("restore", "--before", "update", "--yes", status=1)

@@ -45,6 +45,7 @@ class Contents(NamedTuple):
     code: tuple[str, ...] = ()
     """Describes each version of a plugin that any group runs."""
     has_earlier_code: bool = False
+    has_history: bool = False
 
 
 def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
@@ -77,7 +78,7 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
             code.append(image)
             with suppress(DamagedObject):
                 running.update(plugin_code(image.kind, read_fields(image)))
-    size += sum(ROW_BYTES + len(row) for table in backup.tables(["history"]) for row in table.rows)
+    history = sum(ROW_BYTES + len(row) for table in backup.tables(["history"]) for row in table.rows)
     with replacing(backup.path.with_suffix(CODE_SUFFIX)) as stream:
         stream.write(msgspec.json.encode([*code, *chain.from_iterable(samples.values())]))
     rows = [row for table in backup.tables(["partition_groups"]) for row in table.values()]
@@ -85,7 +86,16 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     firsts = tuple(int(row["first_partition"] or 0) for row in rows)
     plugins = {name: version for name, version, _ in running}
     described = tuple(_describe_running(running, len(firsts)))
-    return Contents(objects, size, plugins, firsts, ledger, described, has_earlier_code(code))
+    return Contents(
+        objects=objects,
+        table_bytes=size + history,
+        plugins=plugins,
+        firsts=firsts,
+        ledger=ledger,
+        code=described,
+        has_earlier_code=has_earlier_code(code),
+        has_history=history > 0,
+    )
 
 
 def _describe_running(running: Counter[tuple[str, str, str]], groups: int) -> Iterator[str]:

@@ -67,8 +67,9 @@ def is_loaded(config: ClusterConfig, source: str) -> bool:
     _, marked = read_marker(folder)
     if marked is None:
         raise ClusterError(
-            f"the cluster {name!r} already has game data, in {folder}: replace it with `cs-cluster restore "
-            f"--from {source}`, start it without --from, or set a different `name` in {config.file}"
+            f"the cluster {name!r} already has game data, in {folder}. To try the backup beside it, pass "
+            "another --state-dir. To run that data, leave out --from. To REPLACE it, run `cs-cluster restore "
+            f"--from {source}`"
         )
     if marked != Path(source):
         raise ClusterError(

@@ -145,6 +145,8 @@ def plan_restore(
     initial = config.cluster.partition_groups
     firsts = choose_groups(initial, present.firsts, contents.firsts if backup.groups == initial else ())
     warnings = [*warnings_about(backup, config), *_warnings(config, present, len(firsts))]
+    if former_id and config.storage.history_days and not contents.has_history:
+        warnings.append("the backup has no change history, so `undo` can no longer reverse earlier actions")
     if contents.has_earlier_code:
         warnings.append(
             "that code is from an earlier release. If it needs edits for this one, the game starts with the "
