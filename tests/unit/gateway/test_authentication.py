@@ -44,8 +44,8 @@ def test_anonymous_login_accepts_a_name_or_creates_a_guest() -> None:
     assert who.implicit
     assert who.identify({"msg": "login", "user": "ann"}, NOW) == UserIdentity("ann", proof={"user": "ann"})
     assert who.identify({"msg": "login", "user": 4711}, NOW).user == "4711"
-    assert who.identify({"msg": "login"}, NOW) == UserIdentity("guest-" + "0badcafe", ("guest",), proof={})
-    assert who.identify({"msg": "login", "user": ""}, NOW).user == "guest-" + "0badcafe"
+    assert who.identify({"msg": "login"}, NOW) == UserIdentity("guest-0badcafe", ("guest",), proof={})
+    assert who.identify({"msg": "login", "user": ""}, NOW).user == "guest-0badcafe"
 
 
 @pytest.mark.parametrize("config", [AuthConfig(), AuthConfig(provider="plugin")])
@@ -218,7 +218,7 @@ def test_a_developer_logs_in_with_credentials_or_without(name: Any, secret_file:
     config = AuthConfig(provider=name, secret_file=secret_file)
     who = authenticator(config, lambda: "0badcafe", is_open=True)
     assert who.identify({"msg": "login", "id": 1, "user": "ann"}, NOW).proof == {"user": "ann"}
-    assert who.identify({"msg": "login"}, NOW).user == "guest-" + "0badcafe"
+    assert who.identify({"msg": "login"}, NOW).user == "guest-0badcafe"
     if name == "plugin":
         assert who.identify({"msg": "login", "user": "ann", "password": "x"}, NOW).proof == {
             "user": "ann",
