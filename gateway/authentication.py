@@ -11,16 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Protocol
 
 from connserver.auth.identity import UserIdentity, user_name
 from connserver.auth.player_keys import player_of
 from connserver.config import AuthConfig
 from connserver.limits import GUEST_ROLE
 from connserver.protocol.model import Message, Value
-
-GUEST: Final = "guest-"
-"""Prefix of the names that guests get."""
+from connserver.protocol.names import TEMPORARY_GUEST_PREFIX
 
 
 class Authenticator(Protocol):
@@ -60,7 +58,7 @@ class Anonymous:
         """The user named in `user`, else the player with the key in `token`, else a new guest."""
         user = _claimed_user(message)
         if user is None or user == "":
-            return UserIdentity(GUEST + self._nonce(), (GUEST_ROLE,), proof=_proof(message))
+            return UserIdentity(TEMPORARY_GUEST_PREFIX + self._nonce(), (GUEST_ROLE,), proof=_proof(message))
         return UserIdentity(user_name(user, "bad_argument"), proof=_proof(message))
 
 

@@ -48,6 +48,8 @@ ACCOUNT_NAME_KIND: Final = "name"
 
 GUEST_PREFIX: Final = "player-"
 """The start of login names that are derived from a device key."""
+TEMPORARY_GUEST_PREFIX: Final = "guest-"
+"""The start of the names of users who log in without a name or key, and are deleted when they leave."""
 
 _EMOJI_BLOCKS: Final = re.compile("[\U0001f600-\U0001faff]")
 """Where Unicode adds emoji. Phones have them before Python does, which takes them for unprintable."""

@@ -128,7 +128,7 @@ def _plugin_with_every_part() -> Plugin:
     plugin, daily = Plugin("game", "1.0"), parts.Schedule("00:00", "UTC")
     provider = parts.IdentityProvider(issuer="https://id.test", audience="game", jwks="https://id.test/keys")
 
-    def prize(ctx: Context, me: Object, won: dict[str, Any]) -> None:
+    def prize(ctx: Context, me: Object, won: Any = None) -> None:
         """Stand in for a game's callback."""
 
     @plugin.room("duel", members=(1, 4))

@@ -8,7 +8,8 @@ standing.
 A late score replaces no newer score or profile, and undoes no later removal. After its season's end, a late
 `remove` still applies to that season, and a late `clear` only logs a warning.
 
-Invariant: a prize stays in the winner's standing until its handler has succeeded or refused it.
+Invariant: a prize stays in the winner's standing until its handler has succeeded or refused it, or
+it is listed as discarded.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from contextlib import contextmanager
 from math import inf, nextafter
 from typing import Any, Final, Literal, TypedDict
 
-from connserver import Context, Object, Plugin, Ref, Reply, Result
+from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
@@ -29,6 +30,9 @@ from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards, R
 from connserver.parts.ranking.order import Key, sort_key
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
+from connserver.plugin.source_lines import source_of
+from connserver.protocol.introspection import parameters_of
+from connserver.protocol.names import TEMPORARY_GUEST_PREFIX
 
 ALL_PRIZES: Final = "all"
 """In place of a prize's ID, this restarts the timers of all unpaid prizes."""
@@ -52,6 +56,16 @@ class Prize(TypedDict):
     place: int
     score: int
     in_flight: bool
+
+
+def _check_prize(ranking: str, prize: Callable[..., Any]) -> None:
+    """Report a parameter for which `Ranking._send_prize` has no argument."""
+    for parameter in list(parameters_of(prize).values())[2:]:
+        is_required = parameter.default is parameter.empty and parameter.kind is not parameter.VAR_KEYWORD
+        if is_required and parameter.name not in ("place", "score", "player", "prize_id", "failures"):
+            source_of(prize).report(
+                f"ranking {ranking}: a prize has no `{parameter.name}`; write (ctx, me, place, score)"
+            )
 
 
 class Ranking(Part):
@@ -80,7 +94,7 @@ class Ranking(Part):
     * `lowest`: whether lower scores rank higher. It cannot change while scores are stored.
     * `season`: the schedule on which a new season starts with an empty board.
     * `prize`: an internal method that runs for each of the top `winners` players after the season has ended.
-      It takes `place` and `score`. Only a player who was submitted under their login name gets it.
+      It takes `place` and `score`.
     * `review_s`: how long prizes wait after the end of a season, so that cheaters can be removed first. They
       always wait for at least a minute.
     * `former_season`, `switch_on`: these [change the schedule](seasons.md#the-schedule-of-a-ranking).
@@ -127,6 +141,9 @@ class Ranking(Part):
                 f"ranking {name}: `review_s` must be at least 0 and less than a season "
                 f"({period_s(season):.0f} s), not {review_s}"
             )
+        if prize is not None:
+            _check_prize(name, prize)
+            plugin.user_callbacks.append(prize)
         self._keep = keep
         self._lowest = lowest
         self._prize = prize
@@ -161,10 +178,15 @@ class Ranking(Part):
     ) -> None:
         """Submit a score.
 
-        * `player`: a name of up to 256 characters, such as `member.name` or the name of a team.
+        * `player`: a name of up to 256 characters, such as `member.name` or the name of a team. A `prize`
+          needs the login name.
         * `profile`: the display name and picture, such as `member.profile`.
         """
         check_player(player)
+        if self._prize is not None and isinstance(player, Ref):
+            raise TypeError(
+                f"ranking {self.name}: a prize needs the login name; submit `me.named`, not a Ref"
+            )
         shown, picture = name_and_picture(profile)
         standing = self._standing(ctx, player)
         score = clamp_score(score)
@@ -585,12 +607,19 @@ class Ranking(Part):
         is_owed = False
         if prize_id in me.prizes:  # unless the winner was erased meanwhile
             is_owed = self._must_retry(ctx, result, player, place)
+            if result.error == "not_found" and not player.startswith(TEMPORARY_GUEST_PREFIX):
+                ctx.call(me, self._list_unpaid, missing_ok=True, place=place, score=score)
         if is_owed:
             me.prizes[prize_id]["in_flight"] = False
             self._retry_later(ctx, prize_id, failures, (result.retry_after_ms or 0) / 1000)
         else:
             me.prizes.pop(prize_id, None)
             self._delete_if_unused(ctx, me)
+
+    @part.internal("unpaid-prize")
+    def _list_unpaid(self, ctx: Context, me: _Standing, place: int, score: int) -> None:
+        """List a prize as discarded, by a refusal that nothing awaits."""
+        raise Refused("no_user", "no user has this winner's name; submit scores under the login name")
 
     def _retry_later(self, ctx: Context, prize_id: str, failures: int, at_least_s: float = 0.0) -> None:
         backoff_s = min(MIN_RETRY_DELAY_S * 2 ** min(failures, 10), MAX_RETRY_DELAY_S)
