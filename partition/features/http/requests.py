@@ -38,7 +38,14 @@ from partition.features.http.routes import (
 from partition.features.http.steps import HttpSteps
 from partition.features.http.users import HttpUsers
 from partition.features.http.webhook_replays import WebhookReplays
-from partition.features.http.webhooks import HTTP, IN_LEDGER_S, WEBHOOK_CALLER, Arrival, Webhooks
+from partition.features.http.webhooks import (
+    HTTP,
+    IN_LEDGER_S,
+    WEBHOOK_CALLER,
+    Arrival,
+    Webhooks,
+    for_provider,
+)
 from partition.features.ledger.entries import Slot, slot_of
 from partition.features.sessions.auth.access import call_user_method
 from partition.features.sessions.auth.gate import restoring
@@ -142,7 +149,8 @@ class HttpRequests:
         except ClientError as error:
             if isinstance(route, HttpRoute) and _may_deliver(route, sent):
                 self._webhooks.rejected(Arrival(route, sent, sent.selected.get("key", "")), error)
-            send(source, refusal(error))
+            is_webhook = isinstance(route, HttpRoute) and not route.runs_on_user
+            send(source, refusal(for_provider(error) if is_webhook else error))
             return
         if (elsewhere := self._elsewhere(http_call, target)) is not None:
             send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)

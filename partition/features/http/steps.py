@@ -21,7 +21,7 @@ from partition.features.http.answers import HttpAnswers, StoredAnswer, slot_of_r
 from partition.features.http.budgets import HttpBudgets
 from partition.features.http.progress import Awaited, Progress
 from partition.features.http.users import HttpUsers
-from partition.features.http.webhooks import Webhooks
+from partition.features.http.webhooks import Webhooks, for_provider
 from partition.kernel.footprints import IRREVERSIBLE, compensates, footprint_of, has_committed
 from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.http_results import error_of_response, is_error_response, reply_fields
@@ -97,7 +97,10 @@ class HttpSteps:
             self._wait(outcome, caller, request, stored)
             self._core.outcomes.apply_effects(outcome, caller, request)
             return
-        body = request.pack(reply_fields(outcome.result), outcome.error)
+        sent_error = outcome.error
+        if sent_error is not None and not caller.user:
+            sent_error = for_provider(sent_error)
+        body = request.pack(reply_fields(outcome.result), sent_error)
         is_failure = outcome.error is not None or is_error_response(outcome.result)
         is_resumable = False
         is_in_ledger = False

@@ -278,6 +278,37 @@ def test_a_full_queue_leaves_further_requests_to_their_provider(monkeypatch: pyt
 @pytest.mark.parametrize("event", ["renewed", "extended"])
 def test_an_event_that_has_come_too_early_lets_the_one_that_it_needs_pass(event: str) -> None:
     shop = Shop()
-    assert shop.send(event) >= 400 and len(shop.world.parked) == 1
+    assert shop.send(event) == 503 and len(shop.world.parked) == 1
     assert [shop.send("paid"), shop.send(event)] == [204, 204]
     shop.assert_delivered(["paid", event])
+
+
+@pytest.mark.parametrize("step", ["verify", "handler", "then"])
+@pytest.mark.parametrize(("retry_after_ms", "status", "header"), [(1_500, 503, "2"), (None, 403, None)])
+def test_a_temporary_refusal_invites_a_resend(
+    step: str, retry_after_ms: int | None, status: int, header: str | None
+) -> None:
+    plugin = Plugin("game", "1")
+
+    def passes(current: str) -> bool:
+        if current == step:
+            raise Refused("not_yet", retry_after_ms=retry_after_ms)
+        return True
+
+    @plugin.background
+    def ask_bank() -> None: ...
+
+    @plugin.internal
+    def note(ctx: Context, me: Object, result: Result) -> None:
+        passes("then")
+
+    @plugin.http("POST", "/pay", verify=lambda _: passes("verify"), on=lambda _: "ann", key=lambda _: "1")
+    def pay(ctx: Context, me: Object, request: HttpRequest) -> Reply:
+        passes("handler")
+        return ctx.background(ask_bank, then=note)
+
+    world = TestWorld([plugin])
+    world.login("ann")
+    answer = world.http("POST", "/pay")
+    assert (answer.status, answer.headers.get("retry-after")) == (status, header)
+    assert answer.json()["code"] == "not_yet"
