@@ -23,6 +23,9 @@ OVERLAP_S: Final = 3600.0
 FAILURES_BEFORE_ALERT: Final = 6
 SWEEP_S: Final = 29 * DAY_S
 """Once a day, a poll goes this far back, for refunds that a store has listed late or a wrong clock hid."""
+STORE_IS_GONE: Final = (
+    "it is not in `stores`, so refunded players keep their goods; put it back, or `parked remove` this"
+)
 
 
 class RefundFeeds(part.Part):
@@ -132,8 +135,10 @@ class RefundFeeds(part.Part):
 
     def _read(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
         if feed.store not in self._stores:  # a later version of the plugin may have it again
-            ctx.log.warning("refunds are not read, because the store is not in `stores`", store=feed.store)
-            self._on_success(ctx, feed)
+            if feed.is_sandbox:
+                self._on_success(ctx, feed)
+            else:
+                self._on_failure(ctx, feed, "refunds", STORE_IS_GONE)
             return
         job = self._stores[feed.store].refunds
         ctx.background(
@@ -151,7 +156,7 @@ class RefundFeeds(part.Part):
         self, ctx: Context, me: RefundFeed, result: Result, since: float, until: float, page: str
     ) -> None:
         if not result.ok:
-            self._on_failure(ctx, me, "refunds", result)
+            self._on_failure(ctx, me, "refunds", result.reason)
             return
         value: Any = result.value
         # A stored result can lack `details`.
@@ -184,7 +189,7 @@ class RefundFeeds(part.Part):
     @part.internal("sales-read")
     def _on_sales(self, ctx: Context, me: RefundFeed, result: Result, since: float, until: float) -> None:
         if not result.ok:
-            self._on_failure(ctx, me, "sales", result)
+            self._on_failure(ctx, me, "sales", result.reason)
             return
         for row in result["sales"]:
             self._report(ctx, me.store, Transaction(**row))
@@ -200,10 +205,10 @@ class RefundFeeds(part.Part):
         ctx.timer("outage").cancel()
         self._schedule(ctx, feed)
 
-    def _on_failure(self, ctx: Context, feed: RefundFeed, report: str, result: Result) -> None:
-        ctx.log.warning(f"cannot read {report}, will try again", store=feed.store, reason=result.reason)
+    def _on_failure(self, ctx: Context, feed: RefundFeed, report: str, reason: str) -> None:
+        ctx.log.warning(f"cannot read {report}, will try again", store=feed.store, reason=reason)
         if not feed.is_quiet:
             feed.failures += 1
         if feed.failures == FAILURES_BEFORE_ALERT:
-            ctx.timer("outage").set(self._poll, after_s=0, outage=result.reason)
+            ctx.timer("outage").set(self._poll, after_s=0, outage=reason)
         self._schedule(ctx, feed)

@@ -39,6 +39,23 @@ def test_a_newcomer_finds_the_purchase(game: Game) -> None:
     assert game.redeem(receipt, cleo) == "already_redeemed"
 
 
+@pytest.mark.parametrize("is_in_backup", [False, True])
+def test_the_goods_of_an_erased_buyer_exist_at_most_once(game: Game, is_in_backup: bool) -> None:
+    backup = game.world.backup()
+    receipt = game.bought()
+    if is_in_backup:
+        backup = game.world.backup()
+    game.ann.call("game.act", verb="erase")
+    game.world.advance(60)
+    game.world.restore(backup)
+    game.world.advance(2 * POLL_S)
+    players = [game.world.login(name) for name in ("bob", "annabel", "cleo")]
+    outcomes = [game.redeem(receipt, player) for player in players]
+    assert outcomes.count("delivered") == (not is_in_backup)
+    assert sum(game.field(player=player) for player in players) == 100 * (not is_in_backup)
+    assert not game.world.parked
+
+
 def test_a_purchase_that_is_refunded_while_it_waits_delivers_nothing(game: Game) -> None:
     game.bought()  # so that the restored game polls the store
     backup = game.world.backup()
