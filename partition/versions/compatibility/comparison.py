@@ -67,8 +67,9 @@ def revealed_fields(old: Declarations, new: Declarations) -> Iterator[Finding]:
     """Yield the shared fields whose hidden values would reach further clients at the switch."""
     for name in old.received.keys() & new.received.keys():
         for field, options in new.received[name].restricted.items():
-            lost = set(old.received[name].restricted.get(field, ())).difference(options)
-            if {"owner", "seen_by"}.intersection(options):  # each entry still has an audience
+            before = set(old.received[name].restricted.get(field, ()))
+            lost = before.difference(options)
+            if {"owner", "seen_by"} <= before and not {"owner", "seen_by"} <= lost:  # fewer see each entry
                 lost &= {"roles"}
             if lost:
                 text = (

@@ -67,7 +67,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `factories`: by "CLASS.MEMBER", the `repr` of the collection or record that a `default_factory` makes.
     * `role`: whether a kind is the game's own, a built-in part's, or a part's with nothing worth keeping.
     * `targets`: the kinds on which a handler runs.
-    * `restricted`: by shared field, the options that limit who receives it.
+    * `restricted`: by shared field, also under its former names, the options that limit who receives it.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -285,6 +285,11 @@ class _Describer:
             for each in fields
             if each.shared
         }
+        for _, step in sorted(kind.up.items(), reverse=True):
+            moved = step.moved if isinstance(step, DeclaredMigration) else {}
+            restricted = {
+                old: restricted[new] for old, new in moved.items() if new in restricted
+            } | restricted
         shape = Shape("record", kind.cls.__name__, slots=self._fields(fields))
         return Declared(self._plugin, shape, restricted=restricted)
 
