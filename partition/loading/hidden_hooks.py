@@ -1,4 +1,4 @@
-"""Refuses a kind in which the hook of one base class keeps that of another from running."""
+"""Refuses a kind in which one class keeps another's hook, or a part's client method, from running."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Any
 
 from connserver.plugin.declarations import KindDeclaration
+from connserver.plugin.rooms import DECLARED, ClassMethodDeclaration
 from connserver.plugin.source_lines import source_of
 
 
@@ -22,6 +23,30 @@ def report_hidden_hooks(kind: KindDeclaration) -> None:
                 _report(kind, hook, owner, owners[position:])
             if not any("super" in names for names in uses):
                 break  # it calls none of its bases, or those that it names
+
+
+def report_hidden_client_methods(kind: KindDeclaration) -> None:
+    """An override inherits `@method`, so clients could call a helper that has the same name by chance."""
+    for part in kind.cls.__mro__:
+        if not _is_ours(part) or _is_root(part):
+            continue
+        for name, function in vars(part).items():
+            if isinstance(declared := getattr(function, DECLARED, None), ClassMethodDeclaration):
+                _report_overrides(kind, part, name, declared.name)
+
+
+def _report_overrides(kind: KindDeclaration, part: type, name: str, message: str) -> None:
+    overrides = [each for each in definitions_of(kind.cls, name) if not _is_ours(each[0])]
+    if any(hasattr(function, DECLARED) for _, function in overrides):
+        return
+    for owner, function in overrides:
+        uses = [names for names in _names_used_by(owner) if name in names]
+        if not any("super" in names or part.__name__ in names for names in uses):
+            source_of(function).report(
+                f"kind {kind.name}: {owner.__name__}.{name} replaces {part.__name__}.{name}, so clients can "
+                f"call it as {message}, without that method's checks; rename it, call super().{name}(…) in "
+                "it, or declare it with @method"
+            )
 
 
 def definitions_of(cls: type, name: str) -> list[tuple[type, Callable[..., Any]]]:

@@ -29,7 +29,7 @@ from connserver.world import Avatar, Entity
 from partition.declared.plugin_table import PluginTable
 from partition.loading.class_attributes import check_attribute
 from partition.loading.class_methods import base_of
-from partition.loading.hidden_hooks import report_hidden_hooks
+from partition.loading.hidden_hooks import report_hidden_client_methods, report_hidden_hooks
 from partition.loading.undeployed_files import report_undeployed_files, report_unimported_files
 
 Callback: TypeAlias = (
@@ -44,6 +44,7 @@ def report_mistakes(plugin: Plugin) -> None:
         report_unimported_files(plugin.package)
     for kind in plugin.kinds:
         report_hidden_hooks(kind)
+        report_hidden_client_methods(kind)
         annotated = {name for base in kind.cls.__mro__ for name in inspect.get_annotations(base)}
         for owner, name, value in _attributes(kind.cls):
             _check_hook_name(kind, owner, name, value)

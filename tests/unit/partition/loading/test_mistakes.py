@@ -106,6 +106,15 @@ CASES = {
         "keeps Rounds.on_leave from running",
         ("pass", "super().on_leave(ctx, member)"),
     ),
+    "a helper with the name of a client method of Rounds": (
+        """
+        @plugin.room("club", members=(1, 2))
+        class Club(Rounds):
+            def remove(self, ctx, member, player: str): pass  # here
+        """,
+        "clients can call it as round.remove",
+        ("pass", "super().remove(ctx, member, player)"),
+    ),
     "a base class after Rounds": (
         '@plugin.room("club", members=(1, 2))  # here\nclass Club(Rounds, Scored): ...',
         "list Scored before Rounds",
