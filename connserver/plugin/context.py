@@ -626,14 +626,19 @@ class Room(ABC):
 
     @abstractmethod
     def send(self, **fields: Any) -> None:
-        """Broadcast a `room.message` event with these fields. All members see messages in the same order."""
+        """Broadcast a `room.message` event with these fields. All members see messages in the same order.
+
+        Its `from` names the calling user, except in a [room with audiences](../teams.md#teams). To announce
+        the result of a secret move in any other room, use `send_to("#all", …)`.
+        """
 
     @abstractmethod
     def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
         """Like `send`, but only to an [audience](../teams.md#audiences).
 
-        The event goes to those who are in the audience at this call, also in later replays. The sender is not
-        added. Only the room's own methods can call it.
+        The event goes to those who are in the audience at this call, also in later replays. The caller is not
+        added to it, and is named only by a method with `guard="speech"`. Only the room's own methods can call
+        it.
         """
 
     @abstractmethod
@@ -696,7 +701,7 @@ class Room(ABC):
 
     @abstractmethod
     def members(self) -> list[Member]:
-        """Return the members of the current room, sorted by name."""
+        """Return the members of the current room, sorted by name, or with `names=False` by key."""
 
     @abstractmethod
     def spectators(self) -> list[Member]:

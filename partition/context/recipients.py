@@ -6,8 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.plugin.rooms import RoomObject
-from partition.objects.teams import ALL, SPECTATORS, Teams, names_in
+from partition.objects.teams import ALL, Teams, names_in
 
 if TYPE_CHECKING:
     from partition.context.context import RunContext
@@ -25,26 +24,23 @@ def recipients_of(context: RunContext, room: str, audience: str | Iterable[str])
         raise ValueError("ctx.room().send_to() needs a finished upgrade; run `cs-cluster upgrade --finish`")
     if ALL in names:
         return None
-    teams = _teams_of(context) or Teams()
-    return sorted(map(str.__str__, teams.with_members(names)))
+    return sorted(map(str.__str__, _teams_of(context, room).with_members(names)))
 
 
-def refuse_team_in_field(context: RunContext, fields: Mapping[str, Any]) -> None:
-    """Raise ValueError if `send` is given a team as if it took recipients, because everybody would get it."""
-    for field in ("to", "audience"):
-        value: Any = fields.get(field)
-        teams = _teams_of(context) if isinstance(value, str | list) else None
-        if teams is not None and not {SPECTATORS, *teams.members}.isdisjoint(map(str, names_in(value))):
+def refuse_recipient_fields(fields: Mapping[str, Any]) -> None:
+    """Raise ValueError if `send` is called as if it took recipients, because everybody would get it."""
+    for field in ("to", "audience", "seen_by"):
+        if field in fields:
             raise ValueError(
-                f"send({field}={value!r}) would reach everybody: write send_to({value!r}, …), or give a "
+                f"send({field}=…) would reach everybody: write send_to({fields[field]!r}, …), or give a "
                 "public field another name"
             )
 
 
-def _teams_of(context: RunContext) -> Teams | None:
-    """Return the current teams of the handler's object, if that is a room with audiences."""
-    me = context.transaction.get(context.me) if context.me is not None else None
-    kind = context.plugins.room_kind(me.named).kind if isinstance(me, RoomObject) else None
-    if kind is None or not kind.has_audiences:
-        return None
+def _teams_of(context: RunContext, room: str) -> Teams:
+    """Return the current teams of the handler's own room."""
+    kind = context.plugins.room_kind(room).kind
+    if kind is None or context.me is None:
+        return Teams()
+    me = context.transaction.get(context.me)
     return Teams(getattr(me, field) for field in kind.teams)

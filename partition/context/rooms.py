@@ -19,7 +19,7 @@ from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, Value, is_key, pack, shown
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room
-from partition.context.recipients import recipients_of, refuse_team_in_field
+from partition.context.recipients import recipients_of, refuse_recipient_fields
 from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
@@ -94,12 +94,21 @@ class RunRoom(Room):
 
     def send(self, **fields: Any) -> None:
         event = _event_fields(self._name, fields)
-        refuse_team_in_field(self._context, event)
-        self._context.add(RoomSend(room=self._name, fields=event))
+        kind = self._context.plugins.room_kind(self._name).kind
+        has_audiences = kind is not None and kind.has_audiences
+        if has_audiences:
+            refuse_recipient_fields(event)
+        is_anonymous = has_audiences and not self._is_speech()
+        self._context.add(RoomSend(room=self._name, fields=event, is_anonymous=is_anonymous))
 
     def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:
         to = recipients_of(self._context, self._name, audience)
-        self._context.add(RoomSend(room=self._name, fields=_event_fields(self._name, fields), to=to))
+        event = _event_fields(self._name, fields)
+        self._context.add(RoomSend(room=self._name, fields=event, to=to, is_anonymous=not self._is_speech()))
+
+    def _is_speech(self) -> bool:
+        """Whether the caller is speaking. Otherwise, they may have caused the event with a secret move."""
+        return self._context.method.guard == "speech"
 
     def update(self, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
         checked = _volatile_value(key, value)

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 from connserver.errors import ClientError
 from connserver.plugin.rooms import Member
 from connserver.protocol.references import Ref
-from partition.features.rooms.room import NOT_CONNECTED, Viewer, key_of
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer, key_of
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.messages.operations import INCOMPLETE, READINGS, Join, visible_profile
 
@@ -65,22 +65,21 @@ class Attendance:
             self._joining = None
 
     def all(self, name: str) -> list[Member]:
-        """Return a room's members sorted by name, including one whose `on_join` is running."""
+        """Return a room's members in order, including one whose `on_join` is running."""
         room = self._rooms.get(name)
         members = [room.member(user) for user in room.users] if room is not None else []
         if self._joining is not None and self._joining[0] == name:
             newcomer = self._joining[1]
             members = [member for member in members if member.user != newcomer.user] + [newcomer]
-        return sorted(members, key=lambda member: (member.name, member.user))
+        return _in_order(members, room)
 
     def spectators(self, name: str) -> list[Member]:
-        """Return a room's spectators sorted by name."""
+        """Return a room's spectators in order."""
         room = self._rooms.get(name)
-        by_user = (
-            {spectator.user: spectator for spectator in room.spectators.values()} if room is not None else {}
-        )
-        members = [room.member_of([viewer]) for viewer in by_user.values()] if room is not None else []
-        return sorted(members, key=lambda member: (member.name, member.user))
+        if room is None:
+            return []
+        by_user = {spectator.user: spectator for spectator in room.spectators.values()}
+        return _in_order([room.member_of([viewer]) for viewer in by_user.values()], room)
 
     def readings(self, room_object: int | None, user: int) -> dict[str, Any] | None:
         """Return the readings of the applicant, or of a member or spectator. None if the user is neither."""
@@ -101,3 +100,10 @@ class Attendance:
             return room.member(user)
         joining = self._joining
         return joining[1] if joining and joining[0] == name and joining[1].user.oid == user else None
+
+
+def _in_order(members: list[Member], room: Room | None) -> list[Member]:
+    """Sort by name, unless the room hides names: the order of a shared dict would then give them away."""
+    if room is not None and room.secret:
+        return sorted(members, key=lambda member: member.key)
+    return sorted(members, key=lambda member: (member.name, member.user))

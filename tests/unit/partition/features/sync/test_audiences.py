@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import Any, Literal
@@ -65,6 +66,14 @@ def table(*names: str, **options: Any):
         @method("table.run")
         def run(self, ctx: Context, member: Member) -> None:
             scripts.pop()(self, ctx)
+
+        @method("table.say", guard="speech")
+        def say(self, ctx: Context, member: Member) -> None:
+            ctx.room().send(text="hello")
+
+        @method("table.whisper", guard="speech")
+        def whisper(self, ctx: Context, member: Member) -> None:
+            ctx.room().send_to("bob", text="psst")
 
     @plugin.method("outside.whisper")
     def whisper(ctx: Context, me: Object) -> None:
@@ -233,10 +242,50 @@ def test_an_update_that_would_reveal_a_field_needs_consent(option, rollback):
     assert list(ann.shared("table")["cards"]) == ["deck"]
 
 
-def test_an_update_may_replace_owner_with_seen_by():
-    world = TestWorld([room_with(dict[str, Card], owner=True)])
-    world.use([room_with(dict[str, Card], version="2", seen_by="audience")])
+OWNER, SEEN_BY = {"owner": True}, {"seen_by": "audience"}
+
+
+@pytest.mark.parametrize(("before", "after"), [(OWNER, SEEN_BY), (SEEN_BY, OWNER)])
+def test_an_update_that_hides_a_field_otherwise_needs_consent(before, after):
+    world = TestWorld([room_with(dict[str, Card], **before)])
+    with pytest.raises(PluginLoadError, match=f"cards loses `{next(iter(before))}`"):
+        world.use([room_with(dict[str, Card], version="2", **after)])
+
+
+@pytest.mark.parametrize("after", [OWNER, SEEN_BY])
+def test_an_update_may_narrow_a_field(after):
+    world = TestWorld([room_with(dict[str, Card], **OWNER, **SEEN_BY)])
+    world.use([room_with(dict[str, Card], version="2", **after)])
     world.check()
+
+
+@pytest.mark.filterwarnings("ignore:Released clients may misread")
+@pytest.mark.parametrize("is_public", [False, True])
+def test_a_renamed_field_must_stay_hidden(is_public):
+    world = TestWorld([room_with(dict[str, Card], owner=True)])
+    renamed = Plugin("game", "2")
+
+    @renamed.room("table", schema=2)
+    class Table(RoomObject):
+        hands: dict[str, Card] = shared({}, owner=not is_public)
+
+    renamed.migrate(Table, to=2, renamed={"cards": "hands"})
+    with pytest.raises(PluginLoadError, match="cards loses `owner`") if is_public else nullcontext():
+        world.use([renamed])
+
+
+def test_an_event_names_its_sender_only_if_that_player_speaks():
+    _, run, ann, bob = table("ann", "bob")
+
+    def announce(room, ctx):
+        ctx.room().send(text="dawn")
+        ctx.room().send_to("bob", text="you were robbed")
+
+    run(announce)
+    ann.call("table.say", room="table")
+    ann.call("table.whisper", room="table")
+    senders = [event["from"] for event in bob.events() if event["msg"] == "room.message"]
+    assert senders == ["", "", "ann", "ann"]
 
 
 def test_generated_types_lack_the_audience():
@@ -247,15 +296,14 @@ def test_generated_types_lack_the_audience():
 # --- events ---
 
 
-@pytest.mark.parametrize(
-    "fields", [{"to": "#wolves"}, {"to": "#spectators"}, {"audience": ["ann", "#wolves"]}]
-)
-def test_send_fails_if_it_is_given_a_team_as_recipients(fields):
+@pytest.mark.parametrize("audience", ["#wolves", "#dead", "ann", ["ann", "#wolves"]])
+@pytest.mark.parametrize("field", ["to", "audience", "seen_by"])
+def test_send_fails_if_it_is_given_recipients(field, audience):
     world, run, _, bob = table("ann", "bob")
     run(lambda room, ctx: room.sides.update(ann="#wolves"))
-    run(lambda room, ctx: ctx.room().send(text="psst", **fields))
-    run(lambda room, ctx: ctx.room().send(text="fade", to="#ff0000", audience="ann"))
-    assert lines(bob) == ["fade"]
+    run(lambda room, ctx: ctx.room().send(text="psst", **{field: audience}))
+    run(lambda room, ctx: ctx.room().send(text="goal", team="#wolves"))
+    assert lines(bob) == ["goal"]
     assert "write send_to(" in "".join(world.incidents.values())
 
 
@@ -302,8 +350,8 @@ def test_only_the_bots_in_the_audience_hear_an_event():
 
 
 def test_erasing_the_sender_does_not_reveal_that_an_event_existed():
-    world, run, ann, _ = table("ann", "bob")
-    run(lambda room, ctx: ctx.room().send_to("bob", text="psst"))
+    world, _, ann, _ = table("ann", "bob")
+    ann.call("table.whisper", room="table")
     assert ann.call("me.erase")["status"] == 0
     world.advance(5)
     again = world.login("bob")
