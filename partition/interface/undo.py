@@ -7,7 +7,7 @@ from typing import Protocol
 from uuid import UUID
 
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import Groups
+from connserver.protocol.ids import Groups, format_oid
 from partition.archive.in_flight import KINDS, InFlight, caller_of
 from partition.features.background.jobs import JobState
 from partition.features.scheduling.rewrites import CALLED as REWRITE
@@ -34,6 +34,7 @@ from partition.features.worlds.records import AvatarDeletion
 from partition.kernel.calls import Continuation
 from partition.kernel.payment_stamps import stamp_id, stamp_time
 from partition.kernel.system_objects import records_in
+from partition.kernel.waiting.discarded import Discarded
 from partition.messages.operations import Reversal
 
 __all__ = [
@@ -44,6 +45,7 @@ __all__ = [
     "Path",
     "Reversal",
     "context_of",
+    "discarded_work",
     "erasing_actions",
     "losing_items",
     "other_differences",
@@ -65,6 +67,16 @@ class _Snapshot(Protocol):
     groups: Groups
 
     def all_images(self, kinds: Iterable[str]) -> list[Image]: ...
+
+
+def discarded_work(history: _Snapshot) -> dict[UUID, str]:
+    """Map the actions that have lost some of their work to its ID in the list of discarded work."""
+    return {
+        UUID(bytes=record.failure.action): format_oid(image.oid)
+        for image in history.all_images([Discarded.KIND])
+        for record in records_in([image], Discarded)
+        if record.failure.action
+    }
 
 
 def erasing_actions(history: _Snapshot) -> set[UUID]:

@@ -551,6 +551,7 @@ class Executor:
             is_visit=call is not None and call.is_visit,
             payment=owed_step(invocation, error),
             is_urgent=call is not None and _is_urgent(call),
+            action=caller.action,
         )
 
     def _unstored(self, again: Again, partition: int, resumed: Entry | None) -> Work:
@@ -612,6 +613,7 @@ class Executor:
             error=last,
             count=0,
             is_parked=False,
+            action=caller.action,
         )
         self.discarded.add(failure, reason, call.plain_arguments, kind, caller.player_tag)
 

@@ -9,8 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver.admin.calls import abandon_job
+from connserver.admin.objects import delete_object
 from connserver.admin.undo.plan import UNFINISHED, Options
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, Refused
 from connserver.plugin import Context, Counted, Object, Plugin, Reply, Result
 from partition.testing import Client, TestWorld
 from tests.support.job_game import Service, job_game
@@ -29,6 +31,7 @@ smithy = Plugin("smithy", version="1")
 class Smith(Object):
     bag: Counted[list[str]] = []
     rest: int = 0
+    gold: Counted[int] = 0
 
 
 @smithy.method("smithy.forge")
@@ -62,6 +65,26 @@ def order(ctx: Context, me: Smith) -> Reply:
 @smithy.internal
 def paid(ctx: Context, me: Smith, result: Result) -> None:
     raise RuntimeError
+
+
+@smithy.method("smithy.earn")
+def earn(ctx: Context, me: Smith, gold: int) -> None:
+    me.gold += gold
+
+
+@smithy.method("smithy.give")
+def give(ctx: Context, me: Smith, to: str, gold: int) -> None:
+    me.gold -= gold
+    ctx.call(ctx.objects.user(to), receive, gold=gold)
+
+
+@smithy.internal
+def receive(ctx: Context, me: Smith, gold: int) -> None:
+    if me.named == "proud":
+        raise Refused("no_thanks")
+    if me.named == "clumsy":
+        raise RuntimeError
+    me.gold += gold
 
 
 def total(world: TestWorld) -> tuple[int, list[str]]:
@@ -235,6 +258,52 @@ def test_a_trade_with_a_parked_last_step_is_not_partially_undone(postgres: str) 
         assert ann.call("smithy.order")["error"] == "plugin_error"
         plan = undos.plan("ann", since)
         assert [entry.reason for entry in plan.stays] == [UNFINISHED] and not plan.objects
+
+
+@pytest.mark.parametrize("receiver", ["proud", "absent", "clumsy"])
+def test_a_lost_gift_is_not_both_undone_and_listed_for_compensation(postgres: str, receiver: str) -> None:
+    with operated(postgres, [smithy]) as (world, undos):
+        ann, *_ = map(world.login, ("ann", "proud", "clumsy"))
+        ann.call("smithy.earn", gold=GOLD)
+        since = moment(world)
+        ann.call("smithy.give", to=receiver, gold=10)
+        delete_object(undos.admin, "user:clumsy")  # which discards the parked call
+        world.advance(1)
+        (row,) = world.discarded
+        plan = undos.plan("ann", since)
+        assert not plan.objects and f"parked remove {row.call}" in plan.stays[0].reason
+        abandon_job(undos.admin, row.call)
+        undos.execute(undos.plan("ann", since))
+        assert world.fields(ann)["gold"] == GOLD
+
+
+def test_a_plan_says_that_a_cheater_can_end_up_richer(postgres: str) -> None:
+    with operated(postgres, [smithy]) as (world, undos):
+        ann, bob, _ = map(world.login, ("ann", "bob", "cy"))
+        since = moment(world)
+        ann.call("smithy.earn", gold=500)
+        ann.call("smithy.give", to="bob", gold=300)
+        ann.call("smithy.give", to="cy", gold=200)
+        bob.call("smithy.earn", gold=-1)
+        plan = undos.plan("ann", since)
+        assert "can end up richer" in plan.remaining[0]
+        undos.execute(plan)
+        assert world.fields(ann)["gold"] == 200
+        undos.execute(undos.plan_action(plan.others[0].action))
+        plan = undos.plan("ann", since)
+        undos.execute(plan)
+        assert plan.is_complete and not any(smith["gold"] for smith in world.all("player").values())
+
+
+def test_a_misspelt_user_or_counter_is_refused(postgres: str) -> None:
+    with operated(postgres, [smithy]) as (world, undos):
+        world.login("ann")
+        since = moment(world)
+        assert undos.plan("ann", since, Options(counters=frozenset({"rest"}))).is_complete
+        with pytest.raises(ClusterError, match="no user anne"):
+            undos.plan("anne", since)
+        with pytest.raises(ClusterError, match="--counter glod"):
+            undos.plan("ann", since, Options(counters=frozenset({"glod"})))
 
 
 def test_an_action_is_undone_only_after_its_job_has_ended(postgres: str) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
+from itertools import chain
 from typing import Final
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.history.change import Change
+from connserver.admin.history.change import Change, fields_of
 from connserver.admin.history.consequences import Consequences, find_consequences
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.history.tiles import REPORTED
@@ -17,16 +18,19 @@ from connserver.admin.times import action_start, format_time
 from connserver.admin.undo.execution import list_undos
 from connserver.admin.undo.memberships import STILL_A_MEMBER, current_joins
 from connserver.admin.undo.payments import find_payments
-from connserver.admin.undo.plan import UNFINISHED, Options, Plan, plan_undo
+from connserver.admin.undo.plan import UNFINISHED, Options, Plan, is_own, plan_undo
 from connserver.admin.undo.ties import Ties
 from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, UndoState
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id
 from connserver.util.quantities import counted
 from partition.interface.objects import TIMER
-from partition.interface.undo import undone_actions, unfinished_actions
+from partition.interface.undo import discarded_work, undone_actions, unfinished_actions
 
 MAX_LISTED_OTHERS: Final = 20
+DISCARDED: Final = (
+    "has discarded work, for which staff could pay too; unless they have, `cs-cluster parked remove {}` first"
+)
 
 
 def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Plan:
@@ -49,12 +53,18 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
                 "period first"
             )
         if not actions and find_user(admin, user) is None:
-            notes.append(
-                f"There is no user {user}, and the history has no action under that name: check the name. "
-                "The actions of a deleted user are anonymous, but an area can be restored without a name."
+            raise ClusterError(
+                f"there is no user {user}, and the history has no action under that name; check the name. "
+                "The actions of a deleted user are anonymous, but an area can be restored without a name"
             )
         plan = selection.plan(actions, set(in_effect))
     plan.notes = notes + plan.notes
+    keeps_gains = any(kept.is_forgivable and not kept.counters for kept in plan.stays)
+    if keeps_gains and any(is_own(each.image, login) for each in plan.objects):
+        plan.remaining.append(
+            f"{user} gets back what the undone actions spent and keeps what the others gained, and can end "
+            "up richer. If another player has spent a gift, undo that with --action, and then plan again."
+        )
     return plan
 
 
@@ -105,7 +115,9 @@ class Selection:
         )
         selected = chosen | (found.roots.keys() - ignored)
         changes = history.lineage.attributed(history.changes_by(selected, others))
-        unfinished = dict.fromkeys(unfinished_actions(history), UNFINISHED)
+        _check_counters(history, changes, self.options)
+        unfinished = {action: DISCARDED.format(oid) for action, oid in discarded_work(history).items()}
+        unfinished |= dict.fromkeys(unfinished_actions(history), UNFINISHED)
         unfinished |= dict.fromkeys(current_joins(self._admin, changes), STILL_A_MEMBER)
         payments = find_payments(history, changes, self.undone)
         ties = Ties(history, changes, chosen, found, self.options)
@@ -163,6 +175,17 @@ def _check_request(history: HistoryReader, options: Options) -> None:
     for action in options.excluded:
         if not history.has_action(action):
             raise ClusterError(f"--except: the history has no action {action}; copy the id from the plan")
+
+
+def _check_counters(history: HistoryReader, changes: list[Change], options: Options) -> None:
+    declared = history.declarations.masking.declared.values()
+    for counter in sorted(options.counters):
+        name = counter.partition(".")[0]
+        stored = (fields_of(change.after) or {} for change in changes)  # a plugin may have dropped the field
+        if not any(name in fields for fields in chain(declared, stored)):
+            raise ClusterError(
+                f"--counter {counter}: no kind has a field {name}; copy its name from the plan"
+            )
 
 
 def _undone_actions(undos: list[UndoState]) -> dict[UUID, UUID]:

@@ -34,6 +34,7 @@ class Failure(Record, omit_defaults=True):
     A call with a `count` of 0 has not run yet, but is queued. For `sender` and `position`, see `call_order`,
     which also defines `is_urgent`. `is_stalled`: it has queued behind a parked call.
     For `is_visit`, see `CallObject`. `payment` is set if a replay of the ledger waits for it.
+    For `action`, see `Caller`.
     """
 
     method: str
@@ -50,6 +51,7 @@ class Failure(Record, omit_defaults=True):
     payment: OwedStep | None = None
     is_urgent: bool = False
     is_stalled: bool = False
+    action: bytes = b""
 
     @property
     def pair(self) -> tuple[int, int]:
