@@ -7,7 +7,8 @@ from typing import Any
 from connserver import Context, Member, Plugin, Refused, RoomObject, method, shared
 from partition.group import Group
 from partition.loading.assembly import assemble
-from tests.support.partition_mesh import Mesh
+from tests.support.partition_mesh import Mesh, Player
+from tests.support.screens import Screen
 
 plugin = Plugin("game", version="1")
 
@@ -57,29 +58,48 @@ ROOMS = ("duel", "club", "lobby")
 
 
 class Evening:
-    """A world whose players act at random."""
+    """A world whose players act at random.
+
+    Half of them use the Python library. The others send overlapping joins and leaves of one room, which the
+    protocol keeps in order unless they are resent.
+    """
 
     def __init__(self, seed: int) -> None:
         self.mesh = Mesh(assemble([plugin]), 3, seed)
         self.dice = self.mesh.dice
-        self.players = [self.mesh.enter(name) for name in ("ann", "ann", "bob", "cid", "dan", "eve", "eve")]
+        self.players = [
+            Screen(self.mesh, name) if self.dice.random() < 0.5 else self.mesh.enter(name)
+            for name in ("ann", "ann", "bob", "cid", "dan", "eve", "eve")
+        ]
+
+    def _ask(self, player: Player, msg: str, **fields: Any) -> None:
+        if isinstance(player, Screen):
+            player.start(msg, **fields)
+        else:
+            self.mesh.ask(player, msg, **fields)
+
+    def _resume(self, player: Player) -> None:
+        if isinstance(player, Screen):
+            player.begin_resume()
+        else:
+            self.mesh.resume(player)
 
     def act(self) -> None:
         """Perform one random action, and deliver some messages."""
         dice, mesh, player = self.dice, self.mesh, self.dice.choice(self.players)
         act = dice.random()
         if not player.connected:
-            mesh.resume(player)
+            self._resume(player)
         elif act < 0.5:
             for _ in range(dice.choice((1, 1, 2, 3))):
-                mesh.ask(player, "room.join", room=dice.choice(ROOMS))
+                self._ask(player, "room.join", room=dice.choice(ROOMS))
         elif act < 0.8:
-            mesh.ask(player, "room.leave", room=dice.choice([*ROOMS, *player.rooms]))
+            self._ask(player, "room.leave", room=dice.choice([*ROOMS, *player.rooms]))
         elif act < 0.87:
             mesh.drop(player)
         elif act < 0.93:
             room = dice.choice([*player.rooms, "club"])
-            mesh.ask(player, "table.kick", room=room, name=dice.choice(self.players).user)
+            self._ask(player, "table.kick", room=room, name=dice.choice(self.players).user)
         elif act < 0.95:
             mesh.crash(dice.randrange(mesh.groups))
         elif act < 0.97:
@@ -94,13 +114,13 @@ class Evening:
         """Let a random player lock or unlock one of their rooms."""
         player = self.dice.choice(self.players)
         room = self.dice.choice([*player.rooms, "club"])
-        self.mesh.ask(player, "table.lock", room=room, is_locked=self.dice.random() < 0.5)
+        self._ask(player, "table.lock", room=room, is_locked=self.dice.random() < 0.5)
 
     def end(self) -> None:
         """Reconnect all players, and deliver all messages."""
         for player in self.players:
             if not player.connected:
-                self.mesh.resume(player)
+                self._resume(player)
         self.mesh.drain()
         self.mesh.tick(0.1)
         self.mesh.drain()
@@ -118,20 +138,23 @@ class Evening:
                 assert there == set(session.rooms), session.name
         for player in self.players:
             assert not player.asked, "each request has a reply"
-            assert set(player.rooms) == inside[self.mesh.gateway, player.connection], (
-                player.user,
-                player.connection,
-                set(player.rooms) ^ inside[self.mesh.gateway, player.connection],
-            )
-            for name, state in player.rooms.items():
+            unordered = player.resent
+            if isinstance(player, Screen):
+                assert not list(player.session.calls), "each call has returned"
+                unordered = set()
+            for name in player.rooms.keys() | inside[self.mesh.gateway, player.connection]:
+                if name.partition(":")[0] in unordered:
+                    continue
+                assert name in player.rooms, (player.user, name)
+                assert name in inside[self.mesh.gateway, player.connection], (player.user, name)
                 if rooms[name].kind:
-                    assert state == self.state(name), (player.user, name)
+                    assert player.rooms[name] == self.state(name), (player.user, name)
         for user in {player.user for player in self.players}:
             duels = {
                 room
                 for client in self.players
                 if client.user == user
-                for room in client.rooms
+                for room in inside[self.mesh.gateway, client.connection]
                 if "duel:" in room
             }
             assert len(duels) <= 1, (user, duels)

@@ -37,6 +37,8 @@ class Player:
         """Room → the id of its last join or leave that has succeeded."""
         self.ended_early: set[str] = set()
         """The rooms whose `room.left` has preceded the reply to their join, as the libraries remember it."""
+        self.resent: set[str] = set()
+        """The kinds of rooms of which a join or leave was sent twice."""
 
     def receive(self, message: dict[str, Any]) -> None:
         """Handle a reply or an event."""
@@ -131,7 +133,12 @@ class Mesh(Shards):
             "message": {"msg": "session.resume"},
         }
         self._request(player, RequestKind.RESUME, body, 1)
-        for number, message in list(player.asked.items()):
+        self._resend(player)
+
+    def _resend(self, player: Player) -> None:
+        for number, message in player.asked.items():
+            if message["msg"] in ("room.join", "room.leave"):
+                player.resent.add(message["room"].partition(":")[0])
             self._request(player, RequestKind.CALL, message, number + 1)
 
     def _request(self, player: Player, kind: RequestKind, body: Any, sequence: int) -> None:
@@ -248,7 +255,10 @@ class Mesh(Shards):
             self._commit(number)
 
     def crash(self, number: int) -> None:
-        """Replace a group's worker by one with the committed state. What it had sent arrives nevertheless."""
+        """Replace a group's worker by one with the committed state. What it had sent arrives nevertheless.
+
+        The gateway repeats the requests that have no reply.
+        """
         store = Store()
         store.load(list(self.members[number].store.images()))
         self.members[number] = self._group(number, store)
@@ -257,6 +267,7 @@ class Mesh(Shards):
                 item for item in self.waiting.get((source, number), ()) if item[0] == "done"
             )
         self._begin_again(number)
+        self._rebind(number)
 
     def split(self, number: int) -> None:
         """Split a group in its middle, as soon as nothing that it has sent is in flight.
@@ -277,13 +288,19 @@ class Mesh(Shards):
             store.keep(*self.ranges.partitions(part))
             self.members[part : part + 1] = [self._group(part, store)]
         self._begin_again(number)
-        waiting = self.waiting.pop((-1, number), deque())
+        self._rebind(number, self.groups - 1)
+
+    def _rebind(self, former: int, *others: int) -> None:
+        """Connect the gateway to the new workers that have the sessions of a group."""
+        for rows in self.waiting.pop((former, -1), ()):  # a request whose reply is on its way is not repeated
+            self._outputs(rows)
+        waiting = self.waiting.pop((-1, former), deque())
         for item in waiting:
             if item[1] != RequestKind.CALL:
                 self._send(-1, self._home(item[0]), item)
         binding = {item[0] for item in waiting if item[1] in (RequestKind.LOGIN, RequestKind.RESUME)}
         for player in dict.fromkeys(self.players.values()):
-            if player.connected and self._home(player.connection) in (number, self.groups - 1):
+            if player.connected and self._home(player.connection) in (former, *others):
                 self._repeat(player, is_bound=player.connection not in binding)
 
     def _repeat(self, player: Player, *, is_bound: bool) -> None:
@@ -292,8 +309,7 @@ class Mesh(Shards):
             self._send(
                 -1, self._home(player.connection), (player.connection, RequestKind.RESUME, 0, pack(body))
             )
-        for number, message in player.asked.items():
-            self._request(player, RequestKind.CALL, message, number + 1)
+        self._resend(player)
 
     def regroup(self, groups: int) -> None:
         """Begin again with another number of groups, from what is stored. Nothing that was sent arrives, and

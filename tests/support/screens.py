@@ -121,6 +121,7 @@ class Screen(Player):
         self.connected = True
         self.is_deaf = False
         self.is_ready = False
+        self.asked.clear()
         body = {**self.session.resume(), "resume": self.token, "confirmed": True, "message": {}}
         mesh._request(self, RequestKind.RESUME, body, 1)
 
@@ -153,7 +154,7 @@ class Screen(Player):
             session.resumed()
         elif "status" not in message:
             session.received(message["msg"], message)
-        elif call := session.calls.in_flight.get(message.get("id")):
+        elif self.asked.pop(message.get("id"), None) and (call := session.calls.in_flight.get(message["id"])):
             session.answered(call, message, self.mesh.now)
         self._flush()
 
@@ -165,8 +166,10 @@ class Screen(Player):
             if isinstance(effect, Answered):
                 self.answers[effect.ticket] = effect
             elif isinstance(effect, Send) and "id" in effect.message:
+                self.asked[effect.message["id"]] = effect.message
                 self.mesh._request(self, RequestKind.CALL, effect.message, effect.message["id"] + 1)
         session.out.clear()
+        self.rooms = {name: room.shared for name, room in session.rooms.items() if room._is_member}
         for room in session.rooms.values():
             self.seen.setdefault(room, [])
         for room, events in self.seen.items():

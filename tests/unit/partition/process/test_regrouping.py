@@ -70,6 +70,7 @@ def test_rooms_and_their_members_agree_afterwards(seed: int, monkeypatch: pytest
         for _ in range(25):
             evening.act()
         evening.mesh.regroup(groups)
+        evening.mesh.drain()  # a restore revokes the sessions, so no resume can overtake a restored call
         evening.end()
         evening.check()
     assert len(seen) >= 8

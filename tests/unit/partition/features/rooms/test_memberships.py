@@ -21,7 +21,7 @@ def test_rooms_and_sessions_agree_on_memberships(seed: int) -> None:
     for _ in range(8):
         for number in range(12):
             evening.act()
-            if seed % 2 and number % 4 == 0:
+            if number % 4 == 0:
                 evening.lock()
         evening.end()
         evening.check()
