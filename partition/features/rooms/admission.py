@@ -47,10 +47,8 @@ class Admission:
     def standing(self, room: Room, join: Join) -> Standing:
         """Return what a joining user is to a room."""
         user = join.user
-        with suppress(PluginLoadError):  # the hook of a newcomer fails too if the object cannot be read
-            live = self._outcomes.dispatcher.store.live(room.object)
-            if live is not None and not join.is_bot and is_barred(live, Ref(user), self._outcomes.now):
-                return "barred"
+        if not join.is_bot and self._is_barred(room, user):
+            return "barred"
         # A player who merely has the name of a bot has not been admitted.
         if user in room.users and (join.is_bot or room.has_player(user) or user in room.guests):
             return "member"
@@ -59,6 +57,12 @@ class Admission:
         if user in room.former:
             return "former"
         return "invited" if user in room.guests else "stranger"
+
+    def _is_barred(self, room: Room, user: int) -> bool:
+        with suppress(PluginLoadError):  # the hook of a newcomer fails too if the object cannot be read
+            live = self._outcomes.dispatcher.store.live(room.object)
+            return live is not None and is_barred(live, Ref(user), self._outcomes.now)
+        return False
 
     def refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
         """Return why a user cannot join or watch a room, or None if the game decides."""
@@ -73,13 +77,16 @@ class Admission:
         standing = self.standing(room, join)
         if standing == "barred":
             return Refused(REMOVED, f"the host has removed you from {room.name}")
-        if standing == "member":
+        followers = [user for user, _ in self._seats.followers(room, join)]
+        if any(self._is_barred(room, user) for user in followers):
+            return Refused(REMOVED, f"the host has removed a member of the party from {room.name}")
+        if standing == "member" and not followers:
             return None if join.search else self._difference(room, join)
         if standing == "stranger" and needs_invitation:
             return Refused("private", f"{room.name} is private: enter its code first")
         if watches:
             return Refused(CLOSED, f"there is no room {room.name}") if room.closing else None
-        return self._seat_refusal(room, kind, join, standing) or self._difference(room, join)
+        return self._seat_refusal(room, kind, join, standing, followers) or self._difference(room, join)
 
     def _needs_invitation(self, kind: RoomKind, join: Join) -> bool:
         if join.question is None or join.search:
@@ -87,7 +94,9 @@ class Admission:
         privacy = self._rooms.privacy(join.room)
         return privacy == Privacy.PASSWORD or (privacy == Privacy.CODE and kind.kind is not None)
 
-    def _seat_refusal(self, room: Room, kind: RoomKind, join: Join, standing: Standing) -> ClientError | None:
+    def _seat_refusal(
+        self, room: Room, kind: RoomKind, join: Join, standing: Standing, followers: list[int]
+    ) -> ClientError | None:
         if join.search and (draining := self._drains.refusal(kind.name)):
             return draining
         if room.kind != kind.name:
@@ -96,13 +105,16 @@ class Admission:
             return unfinished
         if room.closing:
             return Refused(CLOSED, f"{room.name} is being closed")
-        passes_lock = standing in ("reserved", "former") or join.is_bot
+        passes_lock = standing in ("member", "reserved", "former") or join.is_bot
+        if followers and (join.search or not set(followers).issubset(room.former)):
+            passes_lock = False  # a party returns only by the room's name, and only if all of it may
         if room.is_locked(kind.declared.late) and not passes_lock:
             if room.lock:
                 return Refused("locked", f"{room.name} is locked")
             return Refused("started", f"{room.name} has started")
         max_members = kind.declared.max_members
-        if max_members is not None and self._seats.needed(room, join) > max_members - self._seats.taken(room):
+        needed = self._seats.needed(room, join, is_member=standing == "member")
+        if max_members is not None and needed > max_members - self._seats.taken(room):
             return Refused("full", f"{room.name} is full")
         return None
 

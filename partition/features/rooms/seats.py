@@ -77,10 +77,11 @@ class Seats:
 
     def taken(self, room: Room) -> int:
         """Return how many seats are unavailable to a new user."""
-        present = len(room.users)
-        if not room.started and not self._pauses.is_paused(room):
-            present -= len(room.lost_users())  # before the start, newcomers can displace them
-        return present + len(self.expected(room))
+        return len(room.users) - len(self._displaceable(room)) + len(self.expected(room))
+
+    def _displaceable(self, room: Room) -> list[int]:
+        """Return the members whose seats newcomers can take, and without whom the room would start."""
+        return [] if room.started or self._pauses.is_paused(room) else room.lost_users()
 
     def report(self, name: str, search: int, *, answered: bool = False) -> None:
         """Report a room's free seats to its search, if any. `answered`: this answers a join from there."""
@@ -111,15 +112,21 @@ class Seats:
         """Return the users with a reserved seat."""
         return [user for user, until in room.expected if until > self._turn.now]
 
-    def needed(self, room: Room, join: Join) -> int:
+    def needed(self, room: Room, join: Join, *, is_member: bool) -> int:
         """Return how many more seats a joining user and its party need."""
-        own_seat = 0 if join.user in self.expected(room) else 1
-        return own_seat + len(self._without_seat(room, join))
+        has_seat = join.user in (self._holders(room) if is_member else self.expected(room))
+        return (0 if has_seat else 1) + len(self.followers(room, join))
 
-    def _without_seat(self, room: Room, join: Join) -> list[tuple[int, int]]:
-        """Return the party members who are neither in the room nor expected."""
-        known = {*room.users, *self.expected(room)}
-        return [(user, session) for user, session in dict(join.party).items() if user not in known]
+    def followers(self, room: Room, join: Join) -> list[tuple[int, int]]:
+        """Return the other party members who have no seat yet, as (user, session)."""
+        if not join.party:
+            return []
+        holders = self._holders(room)
+        return [(user, session) for user, session in dict(join.party).items() if user not in holders]
+
+    def _holders(self, room: Room) -> set[int]:
+        """Return the users who are sure of their seat."""
+        return set(room.users).difference(self._displaceable(room)).union(self.expected(room))
 
     def reserve_for_party(self, room: Room, kind: RoomKind, join: Join) -> float:
         """Reserve seats for a new member's party, and make the party join.
@@ -127,7 +134,7 @@ class Seats:
         Returns when the reservations expire, or 0 if nobody is to follow.
         """
         self.forget(room, join.user)
-        party = self._without_seat(room, join)
+        party = self.followers(room, join)
         max_members = kind.declared.max_members
         if max_members is not None:
             party = party[: max(0, max_members - self.taken(room))]
