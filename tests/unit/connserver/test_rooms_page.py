@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from partition.testing import TestWorld
-from tests.support.docs import python_blocks
+from tests.support.docs import DOCS, python_blocks
 
 
 def page() -> TestWorld:
@@ -55,6 +56,13 @@ def test_a_party_with_a_code_finds_a_match() -> None:
         client.call("round.ready", room=party)
     assert bob.shared(party)["match"] == race
     assert bob.shared(race)["places"] == {"eve": 0, "ann": 0, "bob": 0}
+    for client in (ann, bob):
+        client.call("room.leave", room=race)
+    (field,) = re.findall(r'party\.on\("(\w+)"', (DOCS / "rooms.md").read_text(encoding="utf-8"))
+    before = bob.shared(party)[field]
+    ann.call("round.start", room=party)
+    assert bob.shared(party)["match"] == race
+    assert bob.shared(party)[field] != before, "a listener is called only if its field changes"
     world.check()
 
 
