@@ -25,9 +25,10 @@ class Streak(Part):
             if days := daily.claim(ctx, me):
                 ctx.tell(me, "daily.reward", gold=10 * min(days, 7))
 
-    An outage or maintenance breaks no streak: it [extends the time](clocks.md#stops-and-expiry) for the next
-    claim. After a change of the schedule, a player can claim again once the period of their last claim has
-    ended, and keeps the streak. The stored kind is `NAME-streak`.
+    [Outages and maintenance](clocks.md#stops-and-expiry) in the periods that a player has missed extend the
+    time for the next claim, rounded up to whole periods. After a change of the schedule, a player can claim
+    again once the period of their last claim has ended, and keeps the streak. The stored kind is
+    `NAME-streak`.
     """
 
     @part.kind("streak", index=["player"], undo="skip")
@@ -70,9 +71,10 @@ class Streak(Part):
         has_schedule_changed = start != claimed_period or end != schedule.next(claimed_period)
         if has_schedule_changed and ctx.now < end + (end - start):
             is_consecutive = True  # by the old schedule, the player is in time
-        stopped_s = ctx._stopped_s(end)
-        if stopped_s and ctx.now < schedule.next(schedule.next(claimed_period)) + stopped_s:
-            is_consecutive = True  # time in which the player could not come extends the next period
+        # Even a short stop can cover the only time of day at which the player comes.
+        stopped_s = ctx._stopped_s(end) - ctx._stopped_s(period)
+        if stopped_s > 0 and previous_period < schedule.next(claimed_period) + stopped_s:
+            is_consecutive = True
         claims.count = claims.count + 1 if is_consecutive else 1
         claims.last = period
         claims.until = schedule.next(period)
