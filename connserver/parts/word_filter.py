@@ -50,6 +50,7 @@ _is_one_run: Final = re.compile(r"[\u30a1-\u30fa\u30fc]{2}|\d{2}").match
 """Two katakana or two digits, which belong to one word or number."""
 _parse_entry: Final = re.compile(r"(\*(?=[^*]))?(.*?)(?:((?<=[^*])\*)|(?<=\w)[,;])?", re.DOTALL).fullmatch
 """Separates the wildcards and a leftover comma or semicolon. The stars of "f***" are no wildcards."""
+_COMMENT: Final = re.compile(r"(?:^|\s)#+(?:\s.*|$)", re.DOTALL)
 _BOXED_ALPHABETS: Final = (0x1F150, 0x1F170)
 """Where A is among the letters on black circles and squares, which Unicode does not decompose."""
 _SMALL_CAPITALS: Final = dict(zip("ᴀʙᴄᴅᴇꜰɢʜɪᴊᴋʟᴍɴᴏᴘꞯʀꜱᴛᴜᴠᴡʏᴢ", "abcdefghijklmnopqrstuvwyz", strict=True))
@@ -76,7 +77,7 @@ class _Letter:
     repeats: int = 1
     begins_word: bool = True
     readings: dict[str, bool] = field(default_factory=dict)
-    """The letters that it can stand for, and whether each is literal rather than a lookalike."""
+    """The letters that it can stand for, and whether each is literal rather than a lookalike or a digit."""
 
     @property
     def spelling(self) -> str:
@@ -88,12 +89,14 @@ class _Ending:
     """An entry: the number of its `spaces`, of its `gaps` of any sort, and whether it ends with `*`.
 
     `stands_alone`: it is one Chinese character, which is also a part of many harmless words.
+    `is_number`: it has no letters, so it cannot be matched by lookalikes.
     """
 
     spaces: int
     gaps: int
     is_open: bool
     stands_alone: bool
+    is_number: bool
 
 
 @dataclass(slots=True)
@@ -171,9 +174,10 @@ class _WordList:
                 raise ValueError(
                     f"the {role} word {word!r:.64} must be a string of at most {MAX_WORD_CHARS} characters"
                 )
-            if word.strip().endswith('",'):
+            entry = _COMMENT.sub("", word.removeprefix("\ufeff")).strip()
+            if entry.endswith('",'):
                 raise ValueError(f"the {role} word {word!r} is a line of JSON; read its file with json.loads")
-            self._add(word.removeprefix("\ufeff").strip())
+            self._add(entry)
 
     def _add(self, entry: str) -> None:
         match = _parse_entry(entry)
@@ -192,7 +196,8 @@ class _WordList:
         if len(gaps) == len(letters) - 1:  # "h e l l" spells one word, and so must not match "he'll"
             gaps = []
         stands_alone = len(entry) == 1 and bool(_is_han(entry))
-        node.endings.append(_Ending(gaps.count(" "), len(gaps), bool(closing), stands_alone))
+        is_number = not any(letter.base.isalpha() for letter in letters)
+        node.endings.append(_Ending(gaps.count(" "), len(gaps), bool(closing), stands_alone, is_number))
 
     def find(self, text: str) -> Iterator[tuple[int, int]]:
         """Yield the spans of the listed words, which can overlap and repeat."""
@@ -231,9 +236,12 @@ def _follow(root: _Node, letters: list[_Letter], first: int) -> Iterator[int]:
         ends_word = (
             index + 1 == len(letters) or letters[index + 1].begins_word or letters[index + 1].gap == " "
         )
-        # Lookalikes alone are a number, or a word in another alphabet.
+        # Lookalikes and digits alone are a number, or a word in another alphabet.
         endings = [
-            ending for (_, has_literal), node in states.items() if has_literal for ending in node.endings
+            ending
+            for (_, has_literal), node in states.items()
+            for ending in node.endings
+            if has_literal or ending.is_number
         ]
         if not ends_word:
             endings = [ending for ending in endings if ending.is_open]
@@ -317,10 +325,11 @@ def _split(text: str, symbols: Container[str], *, reads_disguises: bool) -> list
         letters = list(_merge_repeats(letters))
     for letter in letters:
         spelling = letter.spelling
+        is_literal = not letter.base.isdigit()
         if reads_disguises and spelling not in _OWN_LETTERS:
             letter.readings = dict.fromkeys(_SUBSTITUTES.get(letter.base, ()), False)
-            letter.readings[letter.base] = True
-        letter.readings[spelling] = True
+            letter.readings[letter.base] = is_literal
+        letter.readings[spelling] = is_literal
         if text[letter.start] == "I":  # in Turkish, it is the capital of the dotless i
             letter.readings["\u0131"] = True
     return letters

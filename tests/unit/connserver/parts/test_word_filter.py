@@ -128,6 +128,11 @@ def test_the_lines_of_a_file_load_as_they_are() -> None:
     assert words.mask("megadolts, drat, sot and others") == "****, ****, **** and others"
 
 
+def test_comments_are_not_entries() -> None:
+    words = WordFilter(["\ufeff# English\n", "#\r\n", "####", '# as in "drat",', "dolt*\t# en - a fool"])
+    assert words.mask("#1 in # English, dolts and a fool") == "#1 in # English, **** and a fool"
+
+
 @pytest.mark.parametrize(
     ("entry", "listed", "ordinary"),
     [
@@ -137,6 +142,10 @@ def test_the_lines_of_a_file_load_as_they_are() -> None:
         ("@$$", "@$$", "@ann has $$"),
         ("18+", "18+", "18 gold, 118+ gems, 18 + 3"),
         ("69", "69", "1690 gold"),
+        ("a55", "A55", "455 gold, 4.55, 4 5 5"),
+        ("s0b", "50b", "508 hp for $0.8"),
+        ("*t1t*", "71t", "717 xp, 17170"),
+        ("#dolt", "#dolt", "dolt #1"),
         ("s.o.b.", "S.O.B.", "a sob."),
         ("d*lt", "d*lt", "dlt"),
         ("d***", "d***", "dance"),
