@@ -176,7 +176,8 @@ class _Scene:
         original = resource.attributes["path"]
         path = _find_copy(original, self._path)
         if not path.is_file():
-            raise MapError(f"its navigation mesh is in {path.name}; {_EXPORT}, or copy that file next to it")
+            alternative = ", or copy that file next to it" if path.suffix == ".tres" else ""  # else binary
+            raise MapError(f"its navigation mesh is in {path.name}; {_EXPORT}{alternative}")
         try:
             sections = _read_sections(read_source(path))
             mesh = _read_resource(sections)

@@ -309,6 +309,7 @@ PROBLEMS = {
     "save it again": ("a.tres", RESOURCE.replace("4e0", "x"), {}),
     "polygon 2 lacks a vertex": ("a.tres", RESOURCE.replace("2, 3)", "2, 4)"), {}),
     "wing.tres; export .* or copy that file": ("a.tscn", SCENE, {}),
+    "wing.res; export .* addon$": ("a.tscn", SCENE.replace("wing.tres", "wing.res"), {}),
     "'Hall' is inside an instanced scene": ("a.tscn", SCENE.replace('"."', '"House/Floor"'), {}),
     "line 2 is not valid": ("a.obj", "#\nv 1 2", {}),
     "a vertex is not within": ("a.obj", obj_text(quad(0, 0, 1, nan)), {}),
