@@ -292,7 +292,11 @@ class Collision:
             outline = rounded_rectangle(item.width, item.height, item.width / 2, item.height / 2)
             points = tuple((item.x + x, item.y + y) for x, y in outline)
         is_closed = item.shape != "polyline"
-        edges = list(pairwise((*points, points[0]) if is_closed else points))
+        edges = list(pairwise((*points, points[0]) if is_closed else _trim(points)))
+        if not is_closed:  # the edge of the map blocks by itself, so a line along it needs no tiles
+            edges = [
+                (a, b) for a, b in edges if not (a[0] == b[0] == first_column or a[1] == b[1] == first_row)
+            ]
         # A polygon that only touches a tile leaves it free, but a line along a tile border must block.
         inset = INSET if is_closed else 0
         covered = []
@@ -317,6 +321,16 @@ class Collision:
             raise MapError(
                 "its solid shapes are too many or too complex; paint them with tiles of the grid's size"
             )
+
+
+def _trim(points: Sequence[Point]) -> list[Point]:
+    """Return a line without its very ends, so that it does not block the doorway at which it stops."""
+    trimmed = list(points)
+    if len(points) > 1:
+        for end, inner in ((0, 1), (-1, -2)):
+            (x, y), (inner_x, inner_y) = points[end], points[inner]
+            trimmed[end] = x + (inner_x - x) * INSET, y + (inner_y - y) * INSET
+    return trimmed
 
 
 def _clip(a: Point, b: Point, top: float, bottom: float) -> tuple[float, float] | None:

@@ -196,6 +196,10 @@ def test_shapes(
         ('x="16" y="0" width="48" height="24"><ellipse/>', ".### .### .###"),
         ('x="8" y="4"><polyline points="0,0 32,0 32,16"/>', "###. ..#. ..#."),
         ('x="16" y="0"><polyline points="0,0 0,24"/>', ".#.. .#.. .#.."),
+        ('x="0" y="0"><polyline points="0,0 64,0 64,24 0,24 0,0"/>', ".... .... ...."),
+        ('x="0" y="0"><polyline points="0,0 0,8 32,8"/>', ".... ##.. ...."),
+        ('x="16" y="0"><polyline points="0,16 0,0"/>', ".#.. .#.. ...."),
+        ('x="0" y="0"><polyline points="0,16 32,16 32,0"/>', "..#. ..#. ###."),
     ],
 )
 def test_solid_objects(tmp_path: Path, element: str, expected: str) -> None:
