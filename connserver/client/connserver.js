@@ -2189,7 +2189,7 @@ export class Client extends Shares {
   /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
   async join(name, { history, ...fields } = {}) {
     for (;;) {
-      const room = await this.#startCall("room.join", { ...fields, room: name, history }, undefined, true);
+      const room = await this.#startCall("room.join", { ...fields, history }, name, true);
       // If an earlier join returned the room and it was left since, that leave ended the earlier membership. This join
       // needs a new one.
       if (room.gone === "left" && room.wasReturned) continue;

@@ -155,7 +155,7 @@ namespace ConnServer
         {
             while (true)
             {
-                var call = Begin("room.join", (fields ?? new Map()).With("room", room));
+                var call = Begin("room.join", Map.Arguments(fields, "room.join", room).With("room", room));
                 await call.Done.Task;
                 var target = call.Target;
                 // If an earlier join returned the room and it was left since, that leave ended the earlier membership.

@@ -26,6 +26,12 @@ test("inputs are numbered, and carry the time that the player sees", async conte
   assert.deepEqual([room.ack, room.time, room.tickHz, room.sendHz], [2, T + 1, 60, 20]);
 });
 
+test("a join does not replace a field of the caller", async context => {
+  const { client, sent } = await enter(context);
+  await assert.rejects(client.join("match", { room: "kitchen" }), /room is set by the client/);
+  assert.deepEqual(sent, []);
+});
+
 test("numbering continues after an earlier membership", async context => {
   assert.equal((await enter(context, { ack: 41 })).room.input("move"), 42);
 });

@@ -154,6 +154,8 @@ func sign_in(method: String, fields := {}) -> ConnServerReply:
 ## [code]history[/code], the number of past messages to replay. If the join fails, the room's
 ## [code]error[/code] says why.
 func join(room_name: String, fields := {}) -> ConnServerRoom:
+	if str(fields.get("room", room_name)) != room_name:
+		return ConnServerRoom._failed(room_name, self, ConnServerReply._reserved("room"))
 	while true:
 		var call := _call("room.join", fields.merged({room = room_name}, true))
 		var reply: ConnServerReply = await call.done
