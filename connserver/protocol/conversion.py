@@ -257,7 +257,10 @@ def _compile_reference(targets: tuple[Any, ...]) -> _Compiled:
             return Ref(named_id("user", value[5:]), value[5:])
         if ":" in value and not is_oid(value) and (resolve := _resolver.get()):
             return Ref(resolve(value, targets))
-        return Ref(value)
+        try:
+            return Ref(value)
+        except ValueError as error:
+            raise ValueError(f"{error}, or user:NAME for a player") from None
 
     return _Compiled("object id", to_reference, frozenset({str, Ref}))
 

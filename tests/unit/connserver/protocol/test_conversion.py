@@ -10,6 +10,7 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.protocol.conversion import convert, converter, to_text, type_name
 from connserver.protocol.ids import ObjectId, object_id
 from connserver.protocol.model import Siblings, Value
+from connserver.protocol.references import Ref
 
 UserName = NewType("UserName", str)
 
@@ -131,6 +132,7 @@ def test_values_are_converted_to_the_annotated_type(value: Any, annotation: Any,
         ("c", Literal["a", "b"], "must be one of 'a', 'b'"),
         ("1:70000000000000000", ObjectId, "not an object id"),
         ("nothing", ObjectId, "not an object id"),
+        ("bob", Ref, "or user:NAME for a player"),
         (5, ObjectId, "an object id"),
         (Siblings(["a", "b"]), Any, "occurs 2 times"),
         ({"x": [{"a": Siblings(["a", "b"])}]}, Any, "the element 'a' occurs 2 times"),
