@@ -18,6 +18,7 @@ from connserver.protocol.annotations import (
     format_annotation,
     options_of,
     read_annotation,
+    walk,
 )
 
 
@@ -42,6 +43,11 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
             )
     if isinstance(type_, MapOf):
         _check_audience(shared, type_.item)
+    if in_room and not shared.is_by_entry and _has_audience(type_):
+        raise TypeError(
+            'its items have an `audience`, but everybody would see them: use a dict with seen_by="audience", '
+            "or if they are public, rename that property or make it a Literal"
+        )
     if shared.deadline:
         _check_deadline(shared, type_)
     _check_rewind(shared)
@@ -60,6 +66,16 @@ def _check_audience(shared: Shared, entry: Type) -> None:
             f"`seen_by` must name a str or set[str] property of the entries, unlike {shared.seen_by!r}: "
             'write seen_by="audience", and give their dataclass or TypedDict `audience: str`'
         )
+
+
+def _has_audience(type_: Type) -> bool:
+    """Whether a type contains a record that looks written for `seen_by`. A choice without teams does not."""
+    members = (member for each in walk(type_) if isinstance(each, Record) for member in each.members)
+    for member in members:
+        is_category = isinstance(member.type, Choice) and "#" not in str(member.type.values)
+        if member.name == "audience" and _holds_names(member.type) and not is_category:
+            return True
+    return False
 
 
 def _holds_names(type_: Type) -> bool:

@@ -10,8 +10,9 @@ from connserver.testing import TestWorld
 from tests.support.plugin_folders import plugin_folder
 
 HEAD = """
+from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar, Literal
 import connserver
 from connserver import *
 from connserver.parts import Rounds
@@ -26,6 +27,7 @@ class Scored(RoomObject):
 """
 BUY = '@plugin.method("shop.buy")\ndef buy(ctx, me):\n    {}  # here'
 CLUB = '@plugin.room("club")\nclass Club(RoomObject):\n    '
+CARD = "@dataclass\nclass Card:\n    audience: str\n"
 
 # Each case has the code, a part of the message, and the edit. `# here` marks the line in the message.
 CASES = {
@@ -140,6 +142,22 @@ CASES = {
         "put `member: Member` before it",
         ("caller", "member: Member, caller"),
     ),
+    "an argument in place of member": (
+        CLUB + '@method("club.bet")  # here\n    def bet(self, ctx, amount: int = 1): ...',
+        "put `member: Member` before it",
+        ("amount", "member: Member, amount"),
+    ),
+    "an audience without seen_by": (
+        CARD
+        + '@plugin.room("club")  # here\nclass Club(RoomObject):\n    cards: dict[str, Card] = shared({})',
+        "everybody would see them",
+        ("shared({})", 'shared({}, seen_by="audience")'),
+    ),
+    "an audience in a public list": (
+        CARD + '@plugin.room("club")  # here\nclass Club(RoomObject):\n    cards: list[Card] = shared([])',
+        "make it a Literal",
+        ("audience: str", 'audience: Literal["kids", "adults"]'),
+    ),
     "one object for all rooms": (
         f"class Deck: ...\n{CLUB}deck = Deck()  # here",
         "write DECK if sharing is intended",
@@ -204,6 +222,8 @@ def test_a_mistake_is_refused_until_it_is_edited(tmp_path, case):
         'if __name__ == "__main__":\n    (Path(__file__).parents[1] / "web" / "map.json").touch()',
         "GAME = Path(__file__).parent.parent",
         CLUB + '@method("club.say")\n    def say(self, ctx, member, me: bool = False): ...',
+        CLUB + '@method("club.say")\n    def say(self, ctx, who: Any): ...',
+        CARD + CLUB + "hands: dict[str, list[Card]] = shared({}, owner=True)",
         f"class Rules: ...\n{CLUB}rules: ClassVar[Rules] = Rules()",
         '@plugin.http("POST", "/buy", key=str)\ndef buy(ctx, me: Player, request): ...',
     ],

@@ -26,6 +26,14 @@ class Card:
 
 
 @dataclass
+class Tile:
+    """Unlike a `Card`, it can also be public."""
+
+    rank: int
+    viewers: str = ""
+
+
+@dataclass
 class Mark:
     audience: str
 
@@ -216,23 +224,23 @@ def test_audiences_work_in_a_room_that_hides_names():
 
 @pytest.mark.parametrize("fast", [False, True])
 def test_an_update_that_adds_an_audience_hides_the_existing_entries(fast):
-    cards = {"deck": Card(1), "hand": Card(2, "ann")}
-    world = TestWorld([room_with(dict[str, Card], cards, fast=fast)])
+    cards = {"deck": Tile(1), "hand": Tile(2, "ann")}
+    world = TestWorld([room_with(dict[str, Tile], cards, fast=fast)])
     ann = world.login("ann")
     ann.join("table")
     assert len(ann.shared("table")["cards"]) == 2
-    hidden = room_with(dict[str, Card], cards, version="2", fast=fast, seen_by="audience")
+    hidden = room_with(dict[str, Tile], cards, version="2", fast=fast, seen_by="viewers")
     world.use([hidden], allow_harm=True)
     world.advance(0.11)
     assert ann.shared("table")["cards"] == {"hand": {"rank": 2}}
 
 
 @pytest.mark.parametrize("rollback", [False, True])
-@pytest.mark.parametrize("option", [{"seen_by": "audience"}, {"owner": True}, {"roles": ["judge"]}])
+@pytest.mark.parametrize("option", [{"seen_by": "viewers"}, {"owner": True}, {"roles": ["judge"]}])
 def test_an_update_that_would_reveal_a_field_needs_consent(option, rollback):
-    public = room_with(dict[str, Card], {"deck": Card(1)})
+    public = room_with(dict[str, Tile], {"deck": Tile(1)})
     world = TestWorld([public])
-    world.use([room_with(dict[str, Card], {"deck": Card(1)}, version="2", **option)])
+    world.use([room_with(dict[str, Tile], {"deck": Tile(1)}, version="2", **option)])
     ann = world.login("ann")
     ann.join("table")
     with pytest.raises(PluginLoadError, match=f"cards loses `{next(iter(option))}`"):
@@ -262,12 +270,12 @@ def test_an_update_may_narrow_a_field(after):
 @pytest.mark.filterwarnings("ignore:Released clients may misread")
 @pytest.mark.parametrize("is_public", [False, True])
 def test_a_renamed_field_must_stay_hidden(is_public):
-    world = TestWorld([room_with(dict[str, Card], owner=True)])
+    world = TestWorld([room_with(dict[str, Tile], owner=True)])
     renamed = Plugin("game", "2")
 
     @renamed.room("table", schema=2)
     class Table(RoomObject):
-        hands: dict[str, Card] = shared({}, owner=not is_public)
+        hands: dict[str, Tile] = shared({}, owner=not is_public)
 
     renamed.migrate(Table, to=2, renamed={"cards": "hands"})
     with pytest.raises(PluginLoadError, match="cards loses `owner`") if is_public else nullcontext():
