@@ -58,7 +58,7 @@ class Rounds(RoomObject):
         """Called when a round starts. Override it to set up the round, or raise `Refused` to prevent it."""
 
     def end_round(self, ctx: Context) -> None:
-        """End the round and clear the ready flags. Call it to allow a rematch, which newcomers can join."""
+        """End the round and clear the ready flags. Call it to allow a rematch."""
         self.playing = False
         self.ready = dict.fromkeys(self.ready, False)
         if ctx.level >= FeatureLevel.SAFE_RULES:

@@ -356,6 +356,20 @@ class RoomRegistry:
         self.events_erased.emit(user)
         return None
 
+    def erase_admissions(self, user: int, first: int) -> int | None:
+        """Withdraw a user's rights to enter private and locked rooms, because their name can be given away.
+
+        Looks at one page of rooms from the id `first` on, and returns the id of the next page, if any.
+        """
+        images = self._objects.page(StoredRoom.KIND, first, ERASED_PAGE)
+        for image in images:
+            record = self._objects.get(image.oid, StoredRoom)
+            if record and user in (*record.guests, *record.former) and (room := self.get(record.name)):
+                room.guests = [other for other in room.guests if other != user]
+                room.former = [other for other in room.former if other != user]
+                self.write(room)
+        return images[-1].oid + 1 if len(images) == ERASED_PAGE else None
+
     # --- viewers ---
 
     def await_arrivals(self, room: Room, users: list[int]) -> None:

@@ -46,12 +46,17 @@ class Seats:
             room.is_listed = effect.change == "list"
         elif effect.change == "lock":
             room.lock = "locked"
-        elif effect.change == "unlock" or room.lock != "locked":
+        elif effect.change == "unlock" or self._may_reopen(room):
             room.lock = "unlocked"
             room.former = []
         if (room.is_listed, room.lock) != before:
             self._rooms.write(room)
             self.report(room.name, room.search)
+
+    def _may_reopen(self, room: Room) -> bool:
+        """Whether a round's end unlocks a room. With `wait_s`, a newcomer would await a start in vain."""
+        kind = self.kind_of(room)
+        return room.lock != "locked" and kind is not None and kind.declared.wait_s is None
 
     def mark_started(self, room: Room, kind: RoomKind) -> None:
         """Record a start, which locks a room with `late=False`."""

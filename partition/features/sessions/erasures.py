@@ -204,7 +204,8 @@ class Erasures:
             return
         next_event = self._rooms.erase_events(user, operation.first)
         next_payment = self._blanking.blank_mentions(user, operation.first)
-        following = min(filter(None, (next_event, next_payment)), default=None)
+        next_room = self._rooms.erase_admissions(user.user, operation.first)
+        following = min(filter(None, (next_event, next_payment, next_room)), default=None)
         if following is None:  # this group is done, so the next one follows
             self._jobs.erase(user.user)
             self._outcomes.executor.discarded.erase(user.user)

@@ -10,6 +10,7 @@ from connserver.cluster.feature_levels import OLDEST
 from connserver.parts import Invitations, Rounds
 from connserver.protocol.ids import named_id, partition_of
 from connserver.testing import Client, TestWorld
+from partition.features.rooms import room_registry
 
 ROUND_S = 60
 REFUSAL = {"code": "one_team", "reason": "a battle needs two teams"}
@@ -71,6 +72,19 @@ def test_newcomers_are_out_during_a_round_and_admitted_between_rounds() -> None:
     world.check()
 
 
+@pytest.mark.parametrize("wait_s", [0, 5])
+def test_matchmaking_skips_a_finished_match_that_would_not_start_again(wait_s: float) -> None:
+    world = TestWorld([game(wait_s=wait_s)])
+    host, room = lobby(world)
+    world.advance(wait_s + ROUND_S + 1)
+    assert (host.shared(room)["rounds"], host.shared(room)["playing"]) == (1, False)
+    newcomer = world.login("ann")
+    assert refusal(newcomer, room) == "started"
+    other = newcomer.join("lobby")
+    world.advance(wait_s + 1)
+    assert newcomer.shared(other)["playing"]
+
+
 def test_an_invited_friend_waits_for_the_end_of_the_round() -> None:
     world = TestWorld([game()])
     host, friend = world.login("host"), world.login("friend")
@@ -85,6 +99,39 @@ def test_an_invited_friend_waits_for_the_end_of_the_round() -> None:
     host.call("round.remove", room=room, player="friend")
     assert friend.call("friends.enter", invitation=opened["invitation"])["code"] == "removed"
     assert refusal(friend, room) == "removed"
+
+
+@pytest.mark.parametrize("rooms_per_page", [1, 1_024])
+def test_the_next_user_of_an_erased_name_is_a_stranger(
+    rooms_per_page: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room_registry, "ERASED_PAGE", rooms_per_page)
+    plugin = game()
+
+    @plugin.method("game.erase")
+    def erase(ctx: Context, me: Object) -> None:
+        ctx.erase_user(me)
+
+    world = TestWorld([plugin], groups=2)
+    ann, bob = world.login("ann"), world.login("bob")
+    host, locked = lobby(world)
+    ann.join(locked)
+    host.call("round.start", room=locked)
+    private = []
+    for name in ("cid", "dan", "eve", "fay"):
+        opened = world.login(name).call("friends.open")
+        private.append(opened["room"])
+        for friend in (ann, bob):
+            friend.call("friends.enter", invitation=opened["invitation"])
+        world.advance(2)
+    ann.start("game.erase")
+    world.advance(1)
+    world.restart(1)
+    newcomer = world.login("ann")
+    assert refusal(newcomer, locked) == "started"
+    for room in private:
+        assert (refusal(newcomer, room), refusal(bob, room)) == ("private", None)
+    world.check()
 
 
 def test_only_a_player_of_the_running_round_can_return_to_it() -> None:
