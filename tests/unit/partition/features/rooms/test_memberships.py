@@ -12,6 +12,7 @@ from connserver.protocol.watch_rooms import room_id
 from partition.loading.assembly import assemble
 from tests.support.memberships import ROOMS, Evening, plugin
 from tests.support.partition_mesh import Mesh, Player
+from tests.support.screens import Screen
 
 
 @pytest.mark.slow(after=2)
@@ -99,3 +100,40 @@ def test_a_repeated_leave_does_not_end_a_later_membership() -> None:
     mesh.drain()
     assert player.replies[left["id"]] == left
     assert [len(each.users) for each in mesh.members[group].rooms.all()] == [1]
+
+
+def kick_during_a_cut(seed: int) -> None:
+    """Kick a player, who joins again, loses the connection and resumes, in any order."""
+    mesh = Mesh(assemble([plugin]), 3, seed)
+    dice = mesh.dice
+    host, kicked = (Screen(mesh, f"{name}{dice.randrange(5)}") for name in ("ann", "bob"))
+    name = f"club:{dice.randrange(5)}"
+    host.join(name)
+    room = kicked.join(name)
+    steps = dice.sample(["cut", "kick", "join"], 3)
+    steps.insert(dice.randrange(steps.index("cut") + 1, 4), "resume")
+    for step in steps:
+        match step:
+            case "cut":
+                kicked.is_deaf = True
+                if dice.random() < 0.5:
+                    mesh.drop(kicked)
+            case "kick":
+                host.start("table.kick", room=name, name=kicked.user)
+            case "join":
+                kicked.start("room.join", room=name)
+            case "resume":
+                kicked.begin_resume()
+        for _ in range(dice.randrange(7)):
+            mesh.deliver()
+    mesh.drain()
+    assert kicked.seen[room][-1:] == ["removed"], seed
+    assert not kicked.rooms, seed
+    assert not list(kicked.session.calls), seed
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("first_seed", range(0, 200, 25))
+def test_a_kicked_player_whose_further_join_is_refused_learns_of_the_removal(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + 25):
+        kick_during_a_cut(seed)
