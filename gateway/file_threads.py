@@ -14,12 +14,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from connserver.runtime.web_files.site import FileRequest, FileResponse
 from connserver.runtime.web_files.variants import SlowWork
-
-T = TypeVar("T")
 
 THREADS: Final = 2
 MAX_READS: Final = 4
@@ -75,7 +73,7 @@ class FileThreads:
         self._reads += 1
         self._run(self._quick, chunks.__next__, finished)
 
-    def _run(
+    def _run[T](
         self, executor: ThreadPoolExecutor, work: Callable[[], T], then: Callable[[Future[T]], None]
     ) -> None:
         def deliver(done: Future[T]) -> None:

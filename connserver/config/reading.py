@@ -11,15 +11,13 @@ from dataclasses import MISSING, dataclass, field, fields
 from os.path import normpath
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from connserver import system
 from connserver.config.positions import BACKSLASH_REMEDY, Where
 from connserver.config.schema import LIMIT_RANGES, OTHER_LIMIT, ClusterConfig, Endpoint, Form, OneOf, Range
 from connserver.limits import Limits
 from connserver.protocol.introspection import hints_of
-
-Section = TypeVar("Section")
 
 TYPE_WORDS = {bool: "true or false", int: "an integer", str: "a string in quotes"}
 MAX_VALUE_CHARS = 60
@@ -85,7 +83,7 @@ class Reader:
             self.report((name,), "a cluster needs at least one node: write [[nodes]] with its name")
         return tuple(self.section(cls, item, (name, index)) for index, item in enumerate(value))
 
-    def section(
+    def section[Section](
         self, cls: type[Section], values: dict[str, Any], where: Where, also: tuple[str, ...] = ()
     ) -> Section:
         """Read one section. A key with a fault gets its default, or an empty value if it has none.

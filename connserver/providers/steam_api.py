@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from datetime import datetime
 from enum import IntEnum
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -16,8 +16,6 @@ from connserver.plugin.providers import ProviderError, ProviderUnavailable
 from connserver.plugin.secrets import is_secret_name, secret
 from connserver.providers.http import HttpService
 from connserver.providers.pasted import trim
-
-T = TypeVar("T")
 
 URL: Final = "https://partner.steam-api.com"
 REJECTED_KEY_PAUSE_S: Final = 60.0
@@ -61,7 +59,7 @@ class WebApi:
             problems.append(f"url is not {URL}; remove the option")
         return problems
 
-    def call(self, method: str, path: str, arguments: dict[str, Any], result: type[T]) -> T | Failure:
+    def call[T](self, method: str, path: str, arguments: dict[str, Any], result: type[T]) -> T | Failure:
         """Return the `params` of the reply, or its error. 64-bit numbers arrive as strings."""
         key = trim(secret(self._key_secret))
         attempt = hash((key, path.partition("/")[0]))  # a rejection by the sandbox must not stop real sales

@@ -9,19 +9,16 @@ Invariant: only empty buckets are dropped, so a flood of keys resets no limit.
 from __future__ import annotations
 
 from math import ceil
-from typing import Generic, TypeVar
 
 from connserver.errors import ClientError
 from connserver.limits import BUCKET_SWEEP_THRESHOLD
 from connserver.util.addresses import is_limited
 
-K = TypeVar("K")
-
 ROUNDING_S = 1e-6
 """Less than this above a limit is an error of floating-point arithmetic."""
 
 
-class Buckets(Generic[K]):
+class Buckets[K]:
     """A leaky bucket for each key. A bucket's level is the time until it is empty.
 
     Only empty buckets are evicted, so a flood of keys cannot reset anyone's limit. Every other bucket stands

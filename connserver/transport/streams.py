@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from connserver import system
 from connserver.system.event_loop import accept_unix, connect_unix
@@ -26,8 +26,6 @@ BACKLOG: Final = 1_024
 """Connections that may wait to be accepted: all workers of a node start together."""
 MAX_HANDSHAKES: Final = 256
 """Unauthenticated connections to one port. Another one displaces the oldest, so idle ones lock nobody out."""
-
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 
 
 class StreamServer:
@@ -86,7 +84,7 @@ class StreamServer:
         return authenticator
 
 
-class _Authenticator(asyncio.Protocol, Generic[ProtocolT]):
+class _Authenticator[ProtocolT: asyncio.Protocol](asyncio.Protocol):
     """Runs a handshake, and then hands its connection over to `create_protocol()`."""
 
     def __init__(

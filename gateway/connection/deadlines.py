@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import ceil, inf
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K")
+from typing import Final
 
 STEP_S: Final = 0.25
 """How late a deadline may be noticed. All limits checked this way are a second or longer."""
@@ -19,7 +17,7 @@ KEYS_PER_TURN: Final = 512
 """Keys returned at once, so that many deadlines at the same moment do not block the loop."""
 
 
-class Deadlines(Generic[K]):
+class Deadlines[K]:
     """Keys, grouped by the step in which they are due. `wake(when)` must schedule a call of `due` for that
     time, replacing the previous one.
     """

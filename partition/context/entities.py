@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import Struct
 
@@ -39,8 +39,6 @@ from partition.objects.schema.kinds import Kind
 if TYPE_CHECKING:
     from partition.context.context import RunContext
 
-E = TypeVar("E", bound=Entity)
-N = TypeVar("N", bound=Instance)
 
 MAX_EVENT_BYTES: Final = 1_024
 
@@ -58,7 +56,7 @@ class RunEntities(Struct, gc=False):
     _zones: Zones
     _kinds: Mapping[type[Object], EntityKind]
 
-    def neighbors(
+    def neighbors[E: Entity](
         self, entity: Entity, kind: type[E] | tuple[type[E], ...], radius: float, limit: int | None = None
     ) -> list[E]:
         """See `Entity.neighbors`."""
@@ -73,7 +71,7 @@ class RunEntities(Struct, gc=False):
         self.require_own(entity, "query its surroundings")
         return self._zones.find(entity, _id_of(target), self._context.world_time)
 
-    def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
+    def create[E: Entity](self, kind: type[E], fields: Mapping[str, Any]) -> E:
         """Create an entity in the handler's partition."""
         context = self._context
         context.require_open()
@@ -169,7 +167,7 @@ class RunEntities(Struct, gc=False):
         """See `World.clear_instance`."""
         self._context.add(ClearInstance(f"{world}:{place}"))
 
-    def instance_of(self, entity: Entity, kind: type[N]) -> N | None:
+    def instance_of[N: Instance](self, entity: Entity, kind: type[N]) -> N | None:
         """See `Instance.of`."""
         context = self._context
         world = entity.DECLARATION.world.name

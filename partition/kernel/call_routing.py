@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from connserver.errors import ClientError
 from connserver.protocol.ids import Groups
@@ -21,8 +21,6 @@ from partition.messages.decoding import read_operation
 from partition.messages.operations import Operation
 
 MAX_HOPS_PER_TURN = 1_024
-
-Op = TypeVar("Op", bound=Operation)
 
 
 class CallRouter:
@@ -42,7 +40,7 @@ class CallRouter:
         self.quarantined: ClientError | None = None
         """The error to return instead of running the current operation's callback."""
 
-    def handle(self, operation: type[Op], handler: Callable[[Op], None]) -> None:
+    def handle[Op: Operation](self, operation: type[Op], handler: Callable[[Op], None]) -> None:
         """Register the handler for a class of operations."""
         assert operation not in self._handlers, operation
         self._handlers[operation] = handler

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Signal(Generic[P]):
+class Signal[**P]:
     """An event with one or more listeners. Hot paths loop over `listeners` themselves."""
 
     __slots__ = ("listeners",)

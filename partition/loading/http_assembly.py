@@ -6,7 +6,7 @@ import traceback
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 from connserver.errors import ClientError
 from connserver.plugin.context import Context
@@ -23,8 +23,6 @@ from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import Method
 from partition.loading.kind_assembly import require_defaults
 from partition.loading.signatures import read_http_signature
-
-T = TypeVar("T")
 
 Selector = Callable[[HttpRequest], str | int]
 """The `on` or `key` function of a route."""
@@ -99,7 +97,7 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], 
     """
     logged_at = -inf
 
-    def run(ctx: Context, function: Callable[[HttpRequest], T], role: str, watched: WatchedRequest) -> T:
+    def run[T](ctx: Context, function: Callable[[HttpRequest], T], role: str, watched: WatchedRequest) -> T:
         nonlocal logged_at
         try:
             return function(watched)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.messages import AdminReply, AdminRequest
@@ -14,8 +14,6 @@ REPORT_INTERVAL_S = 1.0
 ABANDONED_AFTER_S = 5.0
 
 ABANDONED: Final = "the command has stopped waiting for its check"
-
-T = TypeVar("T")
 
 
 class PolledCommand:
@@ -58,7 +56,7 @@ class PolledCommand:
         self._raise_if_cancelled()
         self.progress = progress
 
-    async def unless_cancelled(self, work: Awaitable[T]) -> T:
+    async def unless_cancelled[T](self, work: Awaitable[T]) -> T:
         """Await a thread, but leave it behind if the command is cancelled: a migration can hang in it."""
         task = asyncio.ensure_future(work)
         outcomes: list[asyncio.Future[Any]] = [task, self._cancellation]

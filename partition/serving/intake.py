@@ -29,7 +29,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import filterfalse, repeat
 from math import inf
-from typing import TypeVar
 
 from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.messages import OutboxBatch, OutputBatch, OutputKind, RequestKind, Requests
@@ -47,8 +46,6 @@ from partition.serving.request_queue import RequestQueue
 from partition.serving.resent_requests import RequestRow, ResentRequests
 from partition.serving.send_windows import SendWindows
 from partition.serving.slice_queue import SlicedInput
-
-T = TypeVar("T")
 
 TIME_SLICE_S = 0.02
 """How long input is executed without a break. Outputs are sent between slices."""
@@ -322,7 +319,7 @@ class Intake:
         """Execute the inputs that wait for their ticks."""
         self.run(self._group.run_inputs)
 
-    def run(self, action: Callable[[], T]) -> T:
+    def run[T](self, action: Callable[[], T]) -> T:
         """Execute an operator's command, or the continuation of background work."""
         self._note.enter(0, 0, 0)
         with self._note, self._deadline:

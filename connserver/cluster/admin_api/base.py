@@ -30,7 +30,6 @@ from typing import (
     Concatenate,
     Final,
     Generic,
-    ParamSpec,
     Self,
     TypeAlias,
     TypeVar,
@@ -61,9 +60,6 @@ OidCursor: TypeAlias = Annotated[str, Meta(max_length=32)]
 PageSize: TypeAlias = Annotated[int, Meta(ge=1, le=ADMIN_ROWS)]
 
 ResultT = TypeVar("ResultT", covariant=True)
-RowT = TypeVar("RowT")
-T = TypeVar("T")
-P = ParamSpec("P")
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field, fallback))
@@ -115,7 +111,7 @@ class Command:
 
 
 @dataclass(frozen=True, slots=True)
-class Handler(Generic[P]):
+class Handler[**P]:
     """A function that executes one type of request and returns its result as it is sent.
 
     `Request.handled_by` creates it. `P` stands for the function's parameters after the request.
@@ -137,7 +133,7 @@ class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
         return to_document(self) | ({flag: True} if flag else {})
 
     @classmethod
-    def handled_by(cls, function: Callable[Concatenate[Self, P], ResultT]) -> Handler[P]:
+    def handled_by[**P](cls, function: Callable[Concatenate[Self, P], ResultT]) -> Handler[P]:
         """Pair this request type with its handler. mypy checks the handler's request and result types."""
 
         def run(request: Request[object], /, *args: P.args, **kwargs: P.kwargs) -> object:
@@ -146,7 +142,7 @@ class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
 
         return Handler(cls, run)
 
-    def encode_result(self: Request[T], result: T) -> object:
+    def encode_result[T](self: Request[T], result: T) -> object:
         """Convert a result to the form in which it is sent."""
         return _to_wire(result)
 
@@ -161,7 +157,7 @@ class Empty(AdminRecord):
     """The result of a command that only reports success."""
 
 
-class Page(AdminRecord, Generic[RowT]):
+class Page[RowT](AdminRecord):
     """One page of a listing. Pass `next` as the `after` of the following request; it is "" on the last page.
 
     Each subclass redeclares `rows` with the key that the rows have on the wire.

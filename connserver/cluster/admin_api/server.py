@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
-from typing import Final, Generic, ParamSpec
+from typing import Final
 
 from msgspec import convert, inspect, structs
 
@@ -28,8 +28,6 @@ from connserver.cluster.admin_api import (
 from connserver.cluster.admin_api.base import Command, Handler, Request, RunsOn
 from connserver.cluster.admin_api.stamp import STAMP, Stamp
 from connserver.errors import Unsupported
-
-P = ParamSpec("P")
 
 Arguments = Mapping[str, object]
 """The arguments of a command as they were received."""
@@ -49,7 +47,7 @@ _FLAGS: Final = {name: flag for name, flag in _BY_NAME_AND_FLAG if flag}
 _WORKER_PREFIXES: Final = {"worker.": RunsOn.PRIMARY, "replica.": RunsOn.REPLICA_WORKER}
 
 
-class Handlers(Generic[P]):
+class Handlers[**P]:
     """Handlers by request type. Each is called with its request, followed by the parameters `P`."""
 
     def __init__(self, *handlers: Handler[P]) -> None:

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from itertools import chain
 from pathlib import Path
 from threading import Lock
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 from weakref import WeakValueDictionary
 
 import brotli
@@ -27,8 +27,6 @@ from connserver.runtime.web_files.content import (
     FileContent,
     MemoryContent,
 )
-
-T = TypeVar("T")
 
 CACHE_BYTES: Final = 128 << 20
 ENTRY_BYTES: Final = 1_024
@@ -117,7 +115,7 @@ class Variants:
         with self._lock:
             return self._in_use.setdefault(key, content)
 
-    def _cached(self, key: Hashable, source: Content, compute: Callable[[], T], may_wait: bool) -> T:
+    def _cached[T](self, key: Hashable, source: Content, compute: Callable[[], T], may_wait: bool) -> T:
         with self._lock:
             if key in self._cache:
                 self._cache.move_to_end(key)

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """Serves addresses round-robin, the users of each address round-robin, and each user's items in order."""
 
     def __init__(self, capacity: int) -> None:

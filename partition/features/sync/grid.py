@@ -9,9 +9,6 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Set
 from itertools import product
 from math import floor, frexp
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 Point = tuple[float, float]
 
@@ -36,7 +33,7 @@ def is_inside(point: Point, view: View) -> bool:
     return (px - x) * (px - x) + (py - y) * (py - y) <= radius * radius
 
 
-class Grid(Generic[K]):
+class Grid[K: Hashable]:
     """Points indexed by key and by cell."""
 
     def __init__(self, size: float = 64.0) -> None:

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
 from partition.features.sync.grid import Grid, Point, View, cell_size
-
-K = TypeVar("K", bound=Hashable)
 
 MAX_SCANNED_CHANGES = 24
 """Up to this many changed entries, comparing a view with each is faster than building a grid of them."""
@@ -25,7 +22,7 @@ MAX_SCANNED_PAIRS = 600
 
 
 @dataclass(slots=True)
-class _ViewerState(Generic[K]):
+class _ViewerState[K: Hashable]:
     """What one viewer has.
 
     `view` is None if the view was removed since the last tick. `had` holds the entries that the client has,
@@ -37,7 +34,7 @@ class _ViewerState(Generic[K]):
     moved: bool = True
 
 
-class ViewDelta(Struct, Generic[K], gc=False):
+class ViewDelta[K: Hashable](Struct, gc=False):
     """What one tick changes for a viewer: the entries that `entered` its view, `left` it, or `changed` within
     it.
 
@@ -51,7 +48,7 @@ class ViewDelta(Struct, Generic[K], gc=False):
     had_all: bool = False
 
 
-class InterestTracker(Generic[K]):
+class InterestTracker[K: Hashable]:
     """Positioned entries, and the viewers that see them."""
 
     def __init__(self) -> None:

@@ -11,10 +11,7 @@ from contextlib import suppress
 from threading import Lock, Thread, current_thread
 from time import monotonic
 from types import TracebackType
-from typing import Final, Generic, TypeVar
-
-Job = TypeVar("Job")
-Result = TypeVar("Result")
+from typing import Final
 
 TIME_LIMIT_S: Final = 5.0
 MAX_POLL_GAP_S: Final = 1.0
@@ -28,7 +25,7 @@ SWITCH_INTERVAL_S: Final = 0.0002
 _USUAL_SWITCH_INTERVAL_S: Final = sys.getswitchinterval()
 
 
-class GeneratorThread(Generic[Job, Result]):
+class GeneratorThread[Job, Result]:
     """Runs a function for one job after the other. The thread exists only while there are jobs."""
 
     def __init__(self, function: Callable[[Job], Result]) -> None:
