@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from connserver.cluster.messages import RequestKind, Requests
 from connserver.limits import BATCH_ITEMS
 from connserver.protocol.model import pack
-
-if TYPE_CHECKING:
-    from gateway.input_schedule import Cycle
+lazy from gateway.input_schedule import Cycle
 
 BATCH_BYTES: Final = 4 << 20
 """Size of the requests in one message to a worker. A worker reads a message in one go; WIRE_MESSAGE_BYTES is

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -29,9 +29,7 @@ from gateway.connection.reading import read_message
 from gateway.input_schedule import InputSchedule
 from gateway.receipts import PendingReceipts
 from gateway.worker_link import WorkerLink
-
-if TYPE_CHECKING:
-    from gateway.connection.client_protocol import ClientProtocol
+lazy from gateway.connection.client_protocol import ClientProtocol
 
 MAX_CACHED_ROOMS: Final = 16_384
 """The cache of routes starts over at this size, because clients can invent room names."""

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from gateway.authentication import authenticator
 from gateway.certificate import Certificate, server_context
-
-if TYPE_CHECKING:
-    from connserver.runtime.process import ProcessOptions
+lazy from connserver.runtime.process import ProcessOptions
 
 __all__ = ["Certificate", "authenticator", "load_main", "server_context"]
 

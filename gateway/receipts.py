@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -17,10 +17,8 @@ from connserver.protocol.model import Message, pack
 from gateway.binding import Binding
 from gateway.connection.delivery import Broadcast
 from gateway.input_schedule import InputSchedule
-
-if TYPE_CHECKING:
-    from gateway.connection.client_protocol import ClientProtocol
-    from gateway.connection.client_writer import ClientWriter
+lazy from gateway.connection.client_protocol import ClientProtocol
+lazy from gateway.connection.client_writer import ClientWriter
 
 HOLD_S: Final = 0.04
 """How long a success reply waits at a busy gateway, to share a write with the client's next update. That

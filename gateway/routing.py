@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from connserver.cluster.messages import RequestKind
 from connserver.cluster.messages.streams import read_login
 from connserver.protocol.ids import Groups, named_id, parse_oid
 from connserver.protocol.model import unpack
 from gateway.binding import Binding
-
-if TYPE_CHECKING:
-    from gateway.worker_link import WorkerLink
+lazy from gateway.worker_link import WorkerLink
 
 
 def home_of_user(name: str, groups: Groups) -> int:

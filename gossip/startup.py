@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from math import ceil
-from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
@@ -16,7 +15,7 @@ from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.release import release
-from connserver.config import Locations, Overrides, load_cluster, settings_of
+from connserver.config import ClusterConfig, Locations, Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
 from connserver.config.schema import ReplicationConfig
 from connserver.config.shared import read_at_start, shared_text, with_shared
@@ -33,9 +32,6 @@ from gossip.placement.node_folder import DamagedFile, NodeFolder
 from gossip.placement.placement import Placement
 from gossip.settings.tracker import StartupSettings
 from gossip.workers import crash_notes
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 NODES_PER_CORE = 2
 """How many nodes can share a CPU core and keep the default timing under load."""

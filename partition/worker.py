@@ -14,7 +14,7 @@ import os
 import secrets
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import ref
 
 import zmq
@@ -77,9 +77,7 @@ from partition.serving.culprits import incident_of
 from partition.serving.primary import Primary
 from partition.versions.version_manager import new_version_manager
 from partition.versions.world_modules import imported_world_modules
-
-if TYPE_CHECKING:
-    from partition.debugging.link import DebugLink
+lazy from partition.debugging.link import DebugLink
 
 STOP_COMMIT_S = 1.0
 """How long a stopping primary waits until what it has executed is committed."""

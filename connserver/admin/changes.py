@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -13,11 +11,9 @@ from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.players.users import identify_user
 from connserver.admin.roles import VIEWER
 from connserver.admin.times import parse_past_time
+from connserver.cluster.admin_api.objects import StoredObject
 from connserver.protocol.ids import named_id
-
-if TYPE_CHECKING:
-    from connserver.admin.history.records import ChangeList
-    from connserver.cluster.admin_api.objects import StoredObject
+lazy from connserver.admin.history.records import ChangeList
 
 
 @operation("object.history", VIEWER, Effect.READS)

@@ -6,17 +6,16 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.polling import until
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route, Status
+from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import LIVING
+from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
-
-if TYPE_CHECKING:
-    from connserver.cluster.messages import ProcessRecord
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.config import Locations
 
 LISTED_TIMEOUT_S: Final = 3.0
 """Gateways report once a second, so a process that is not listed by then will not be."""

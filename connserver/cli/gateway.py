@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -13,11 +13,9 @@ from connserver.admin.nodes.gateways import add_gateway, remove_gateway
 from connserver.cli.find import admin
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
 from connserver.cluster.admin_api.status import GatewayStatus, GetStatus
+from connserver.cluster.messages import Configuration
 from connserver.config import Endpoint, SecretFiles, find_secret_file, host_secrets
 from connserver.errors import ClusterError
-
-if TYPE_CHECKING:
-    from connserver.cluster.messages import Configuration
 
 GOSSIP_PORT: Final = 9_400
 """The default of `gossip_port`."""

@@ -12,16 +12,14 @@ import json
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import click
+lazy from rich.console import Console, RenderableType
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from connserver import system
-
-if TYPE_CHECKING:
-    from rich.console import Console, RenderableType
-    from rich.live import Live
-    from rich.text import Text
 
 PLAIN_WIDTH: Final = 160
 """Width of tables in a file or pipe."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -20,9 +20,7 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
-
-if TYPE_CHECKING:
-    from connserver.cluster.admin_api.plugins import SecretRow
+lazy from connserver.cluster.admin_api.plugins import SecretRow
 
 COLUMNS: Final[Sequence[Column[SecretRow]]] = (
     ("name", lambda secret: secret.name),

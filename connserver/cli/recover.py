@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -15,11 +15,9 @@ from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.cli.vocabulary import WAYS_BACK, dry_run_option
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.outage import find_outage
+from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 NOTHING_TO_RECOVER: Final = f"no group needs a new era\n\n{WAYS_BACK}"
 

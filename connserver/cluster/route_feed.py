@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetRoutes, RouteEntry, Routes
@@ -22,9 +21,7 @@ from connserver.errors import WireError
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.util.backoff import Backoff
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.config import ClusterConfig, Locations
 
 QUERY_DELAYS_S = Backoff(0.004, 1.0)
 """The delay between queries. It starts short because the first query is sent before the connection is ready.

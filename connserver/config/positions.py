@@ -11,10 +11,9 @@ import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from tree_sitter import Node
+lazy from tree_sitter import Node
 
 BACKSLASH_REMEDY = "write a path with forward slashes, or in single quotes"
 MAX_SYNTAX_FAULTS: Final = 20

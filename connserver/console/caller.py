@@ -7,20 +7,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.roles import Operator
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.config import ClusterConfig
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
 from connserver.errors import StateChanged
-
-if TYPE_CHECKING:
-    from connserver.admin.undo.plan import Plan
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.admin.undo.plan import Plan
+lazy from connserver.config import Locations
 
 MAX_PLANS: Final = 16
 

@@ -11,17 +11,15 @@ import contextlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from connserver.protocol.records import Row, field, pack_record
 from connserver.runtime.metric_catalogue import METRICS
 from connserver.telemetry import logs
 from connserver.telemetry.background_writer import MissingLines
 from connserver.transport.streams import StreamServer
-
-if TYPE_CHECKING:
-    from connserver.config import Locations
-    from connserver.runtime.process import ProcessOptions
+lazy from connserver.config import Locations
+lazy from connserver.runtime.process import ProcessOptions
 
 LOOP_PROBE_INTERVAL_S: Final = 1.0
 """Interval of the timer that measures how late the event loop runs."""

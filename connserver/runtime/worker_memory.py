@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from math import ceil
-from typing import TYPE_CHECKING
 
+from connserver.config import ClusterConfig
 from connserver.runtime.free_space import total_memory
 from connserver.runtime.memory_needs import suitable_limit
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 REPLICAS = 3
 

@@ -11,17 +11,14 @@ for example with a new password, takes precedence.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from connserver import system
 from connserver.cluster.messages import ArchiveReplacement
 from connserver.util.files import replace_file
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
-
+lazy from connserver.config import ClusterConfig
 
 FILE: Final = "archive.secret"
 FIRST_GENERATION: Final = 1

@@ -12,7 +12,7 @@ from collections import Counter
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -26,9 +26,7 @@ from connserver.runtime.free_space import MAX_RESERVED_BYTES, device_of, file_si
 from connserver.storage.replacement import HISTORY_WAIT_S, external_dsn, stored_replacement
 from connserver.supervisor.growth import Growth
 from connserver.util.files import replace_file
-
-if TYPE_CHECKING:
-    from connserver.storage.connection import BoundedConnection
+lazy from connserver.storage.connection import BoundedConnection
 
 FILE: Final = "growth.json"
 CHECK_INTERVAL_S: Final = 3.0

@@ -26,15 +26,13 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from msgspec import Struct
 
 from connserver import system
 from connserver.system import forking
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
+lazy from connserver.config import ClusterConfig
 
 GRACE_S: Final = 3.0
 """The time from SIGTERM to SIGKILL once the supervisor is gone."""

@@ -16,10 +16,11 @@ import socket
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from connserver import system
 from connserver.cluster.states import FORK_SERVER, LAST_LINE, STORAGE
+from connserver.config import ClusterConfig
 from connserver.config.serialization import to_text
 from connserver.runtime.process import FAULT_STATUS, RESTART_STATUS
 from connserver.supervisor.events import (
@@ -33,10 +34,7 @@ from connserver.supervisor.events import (
 )
 from connserver.supervisor.forkserver import LINE_BYTES, Lines
 from connserver.telemetry.last_line import last_log_line
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
-
+lazy from connserver.config import Locations
 
 FINISHING_ROLES: Final = ("gossip", STORAGE)
 """Roles that have files to close if the supervisor is killed, and that run no plugin which could hang."""

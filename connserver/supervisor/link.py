@@ -11,7 +11,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from connserver import telemetry
 from connserver.cluster.codec import decode, encode
@@ -25,9 +25,7 @@ from connserver.supervisor.metrics.process import table_endpoint
 from connserver.supervisor.plan import GroupNodes
 from connserver.transport import sockets
 from connserver.transport.driver import Flush, Port
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.config import ClusterConfig, Locations
 
 RESEND_INTERVAL_S: Final = 2.0
 """The table is resent at this interval, so that a restarted gossip process receives it."""

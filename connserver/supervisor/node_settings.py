@@ -15,11 +15,12 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import system, telemetry
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
+from connserver.config import ClusterConfig
 from connserver.config.active_settings import begin, store_settings, stored_settings
 from connserver.config.checks import is_one_machine, lacks_secret
 from connserver.config.load import HOST_SETTINGS_FILE
@@ -30,9 +31,7 @@ from connserver.errors import ClusterError
 from connserver.supervisor.control_file import ControlFile
 from connserver.util.files import replace_file
 from connserver.util.text_file import parse_dsn
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.config import Locations
 
 FILE: Final = HOST_SETTINGS_FILE
 

@@ -8,7 +8,7 @@ placement.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,10 +23,8 @@ from connserver.cluster.states import (
     STORAGE,
     WORKER,
 )
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
-    from connserver.supervisor.interface.added_gateways import AddedGateway
+lazy from connserver.config import ClusterConfig
+lazy from connserver.supervisor.interface.added_gateways import AddedGateway
 
 GroupNodes = Mapping[int, frozenset[str]]
 """The nodes that need a worker for each group."""

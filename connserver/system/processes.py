@@ -9,12 +9,10 @@ import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
 
 from connserver.system.platform import LINUX, libc
-
-if TYPE_CHECKING:
-    import asyncio
 
 __all__ = [
     "KILLED_STATUS",

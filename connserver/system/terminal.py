@@ -9,12 +9,10 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from io import TextIOWrapper
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
+lazy import asyncio
 
 from connserver.system.platform import MACOS, WINDOWS
-
-if TYPE_CHECKING:
-    import asyncio
 
 __all__ = [
     "LACKS_UTF8_MODE",

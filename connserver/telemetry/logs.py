@@ -17,13 +17,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
+lazy from asyncio import AbstractEventLoop
 
 from connserver.telemetry.background_writer import BackgroundWriter, MissingLines
 from connserver.telemetry.lines import json_line, logfmt, prepare, timestamp
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
 
 LEVELS: Final = {
     "debug": logging.DEBUG,

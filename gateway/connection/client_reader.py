@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from connserver import telemetry
 from gateway.connection.client_address import ClientAddress
@@ -30,9 +30,7 @@ from gateway.connection.frames import (
 from gateway.connection.states import ConnectionState
 from gateway.connection.tls import TlsChannel
 from gateway.connection_problems import ConnectionProblems
-
-if TYPE_CHECKING:
-    from gateway.http_service import HttpService
+lazy from gateway.http_service import HttpService
 
 SLICE_BYTES: Final = 4_096
 """Bytes of a WebSocket processed per event loop iteration. They can hold hundreds of empty frames, each of

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ClientError
 from connserver.protocol.model import Message
-
-if TYPE_CHECKING:
-    from gateway.connection.exchange import Exchange
+lazy from gateway.connection.exchange import Exchange
 
 
 class SendMessages(Struct, frozen=True):

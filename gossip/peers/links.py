@@ -21,7 +21,6 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -31,9 +30,7 @@ from connserver.transport.driver import Port
 from connserver.transport.sockets import Peer, PeerMonitor, SendResult
 from gossip.peers.handshake import PREFIX, Handshake
 from gossip.peers.port_probe import refuses_connections
-
-if TYPE_CHECKING:
-    from connserver.config import Locations
+lazy from connserver.config import Locations
 
 GATEWAY = b"gateway:"
 """The prefix of a gateway's identity."""

@@ -11,16 +11,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from connserver.transport import sockets
 from connserver.transport.pipes import Pipe, PipeServer
 from connserver.transport.sockets import SendResult
 from gossip.peers.handshake import PREFIX, Handshake
 from gossip.peers.links import PeerEvents, PeerLinks
-
-if TYPE_CHECKING:
-    from connserver.config import Locations
+lazy from connserver.config import Locations
 
 PUBLISHED = 0x80
 

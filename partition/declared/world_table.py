@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cached_property
 from types import UnionType
-from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
+from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from msgspec import Struct, field
 
@@ -16,9 +16,7 @@ from connserver.world.avatar import STEER
 from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
 from connserver.world.maps.chunks import OPAQUE, SOLID
 from partition.objects.schema.kinds import Kind
-
-if TYPE_CHECKING:
-    from partition.kernel.handlers.methods import Method
+lazy from partition.kernel.handlers.methods import Method
 
 Classes: TypeAlias = type | tuple[type, ...]
 

@@ -13,7 +13,7 @@ import platform
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from connserver import system
 from connserver.errors import PluginLoadError
@@ -27,9 +27,7 @@ from partition.native.collisions import LoadedLibrary, compare
 from partition.native.dependencies import mapped_files, needed_files
 from partition.native.elf import Elf, read_elf
 from partition.native.table import Table, make_plugin
-
-if TYPE_CHECKING:
-    from connserver.config.plugin_manifest import Manifest
+lazy from connserver.config.plugin_manifest import Manifest
 
 log = get_logger(__name__)
 

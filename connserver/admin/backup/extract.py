@@ -15,7 +15,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path, PurePath, PureWindowsPath
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import tomlkit
 
@@ -30,9 +30,7 @@ from connserver.config.reading import InvalidValue, absolute
 from connserver.errors import ClusterError
 from connserver.util.files import TEMPORARY_SUFFIX, replacing, resolve
 from connserver.util.text_file import decode_text
-
-if TYPE_CHECKING:
-    from partition.interface.objects import StoredPlugin
+lazy from partition.interface.objects import StoredPlugin
 
 
 class ExtractedBackup(AdminRecord):

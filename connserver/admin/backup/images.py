@@ -7,13 +7,11 @@ not.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import from_bigint
-
-if TYPE_CHECKING:
-    from connserver.storage.backup_file import BackupFile
+lazy from connserver.storage.backup_file import BackupFile
 
 PROGRESS_ROWS: Final = 10_000
 """The number of rows between progress reports."""

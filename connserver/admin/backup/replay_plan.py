@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.admin.ledger import HOW_TO_OPEN
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.ledger import LedgerRow
 from connserver.errors import ClusterError
 from connserver.protocol.records import field
-
-if TYPE_CHECKING:
-    from partition.interface.ledger import Merge
+lazy from partition.interface.ledger import Merge
 
 MAX_SHOWN: Final = 5
 """The entries that are named for each type and source."""

@@ -10,7 +10,7 @@ import threading
 import time
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import system, telemetry
 from connserver.admin.backup.directory import BackupDirectory
@@ -28,15 +28,13 @@ from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.cluster.backup_progress import BackupProgress
 from connserver.cluster.outage import with_detail
 from connserver.cluster.states import BACKUP_NOT_TAKEN, CHECKING
+from connserver.config import ClusterConfig
 from connserver.errors import ConnServerError, StorageError
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
 from connserver.storage.increment_file import Position
 from connserver.util.backoff import Backoff
 from connserver.util.quantities import counted
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 REPORT_INTERVAL_S: Final = 2.0
 CHECK_INTERVAL_S: Final = 60.0

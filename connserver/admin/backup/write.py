@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.host.database import database_of_stopped, is_running, is_shared, require_current
@@ -22,14 +22,13 @@ from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.last_copy import AWAIT_FAILOVER, REPAIR_ARCHIVE
+from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, DatabaseUnreachable, StorageError
 from connserver.storage.increment_file import COMPACT
 from connserver.storage.replacement import external_dsn, stored_replacement
 from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
+lazy from connserver.config import Locations
 
 POLL_INTERVAL_S: Final = 0.2
 STATUS_DELAY_S: Final = 1.0

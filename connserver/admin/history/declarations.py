@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
+from connserver.admin.client import Admin
 from connserver.admin.players.part_kinds import PURCHASE_FIELDS
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
 from connserver.world.places import split_place
 from partition.interface.objects import USER, Masking
-
-if TYPE_CHECKING:
-    from connserver.admin.client import Admin
 
 
 @dataclass(slots=True)

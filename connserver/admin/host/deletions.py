@@ -12,17 +12,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from connserver.admin.host.database import existing_database
 from connserver.admin.operations import ignore
-from connserver.config import Locations
+from connserver.config import BackupConfig, ClusterConfig, Locations
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
-
-if TYPE_CHECKING:
-    from connserver.config import BackupConfig, ClusterConfig
-    from connserver.storage.connection import BoundedConnection
+lazy from connserver.storage.connection import BoundedConnection
 
 COUNT_TIMEOUT_MS: Final = 15_000
 """Limits how long counting can delay a start."""

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final, TypeAlias
+from typing import IO, Final, TypeAlias
 
 from msgspec import convert
 
@@ -20,11 +20,9 @@ from connserver.admin.host.supervision import Reporter
 from connserver.admin.status import wait_until_listed
 from connserver.cluster.admin_api.base import AdminRecord, to_document
 from connserver.cluster.messages import ProcessRecord
+from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.util.files import open_appending
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 PROGRAM: Final = "connserver.cli"
 """The module that is run in the background."""

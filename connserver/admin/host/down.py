@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy import psutil
 
 from connserver import system
 from connserver.admin.client import Admin
@@ -20,9 +22,6 @@ from connserver.errors import ClusterError
 from connserver.runtime.log_files import LogFile, parse
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
 from connserver.supervisor.interface.task_file import running_task
-
-if TYPE_CHECKING:
-    import psutil
 
 SHUTDOWN_TIMEOUT_S: Final = 55.0
 """Processes stop in five stages of at most ten seconds each; the rest is a margin."""

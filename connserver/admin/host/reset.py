@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import astuple
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import system
 from connserver.admin.host.checks.prerequisites import other_game_file
@@ -18,6 +18,7 @@ from connserver.admin.restore.first_start import read_marker
 from connserver.admin.restore.journal import FOLDER as RESTORE_FOLDER
 from connserver.admin.restore.journal import is_restoring, refuse_during_restore
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config import ClusterConfig
 from connserver.config.load import SECRET_FILE
 from connserver.config.locations import BACKUPS, CERTIFICATES
 from connserver.config.secret_files import secret_files
@@ -26,9 +27,6 @@ from connserver.storage.replacement import external_dsn
 from connserver.supervisor.interface.task_file import LOCK_FILE as TASK_LOCK
 from connserver.util.accounts import acting_as, owner_of
 from connserver.util.quantities import counted, megabytes
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 WRITTEN_BEFORE_START: Final = frozenset({"storage", "log", "names", "run", RESTORE_FOLDER, TASK_LOCK})
 """What commands can write before the first start has created the lock file."""

@@ -10,21 +10,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import system
 from connserver.admin.host.checks.ports import listening_ports
 from connserver.admin.host.secret_access import existing_secrets, hand_over_secrets, require_access
 from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
-from connserver.config import Locations
+from connserver.config import ClusterConfig, Locations
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.errors import ClusterError
 from connserver.native.build import temporary_cache
 from connserver.util.files import Owner
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 ACCOUNT: Final = "connserver"
 """The system account that runs the service, unless another is chosen."""

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from connserver.admin.client import Admin
 from connserver.admin.following import call_across_restart
@@ -33,7 +33,7 @@ from connserver.cluster.admin_api.topology import (
     ReportSettingsFile,
 )
 from connserver.cluster.states import GONE
-from connserver.config import is_one_machine
+from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
 from connserver.config.differences import Difference, differences, listed
@@ -49,9 +49,6 @@ from connserver.config.shared import (
 )
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.settings import read_refusal, read_settings, write_settings
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 STALL_TIMEOUT_S: Final = 60.0
 """How long to wait without progress while no node is restarting."""

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.topology import ActiveSettings, GetActiveSettings
+from connserver.config import ClusterConfig
 from connserver.config.active_settings import InForce, stored_settings
 from connserver.config.differences import Difference
 from connserver.config.shared import changes, shared_text
 from connserver.supervisor.interface.settings import read_settings
 from connserver.util.text_file import decode_text
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 ConfigLoader: TypeAlias = Callable[[str | None], "ClusterConfig"]
 """Loads this host's configuration from cluster.toml, or from the given text in its place."""

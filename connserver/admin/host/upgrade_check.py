@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
@@ -13,12 +12,10 @@ from connserver.admin.plugins.consent import Risks
 from connserver.admin.plugins.rehearsal import Rehearsal, run_rehearsal
 from connserver.cluster.findings import merged
 from connserver.cluster.release import release
+from connserver.config import ClusterConfig
 from connserver.config.serialization import to_text
 from connserver.errors import ClusterError
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
-    from partition.interface.rehearsal import Findings
+from partition.interface.rehearsal import Findings
 
 
 def check_running_plugins(

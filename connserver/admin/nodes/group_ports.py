@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.status import Status
+from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.util.resolver import RESOLVER
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 CONNECT_TIMEOUT_S: Final = 5.0
 

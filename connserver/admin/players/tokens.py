@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from connserver.client.keeping import new_key
 from connserver.errors import ClusterError
 from connserver.limits import GUEST_ROLE
-
-if TYPE_CHECKING:
-    from connserver.config import AuthConfig
+lazy from connserver.config import AuthConfig
 
 GUEST_TOKEN_LIFETIME_S: Final = 3_600
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,9 +22,7 @@ from connserver.config.serialization import to_text
 from connserver.errors import ClusterError
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
-
-if TYPE_CHECKING:
-    from connserver.storage.backup_file import BackupFile
+lazy from connserver.storage.backup_file import BackupFile
 
 ROW_BYTES: Final = 100
 """What PostgreSQL adds to an object, with its index entry."""

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 import msgspec
 from msgspec import Struct
 
 from connserver import system
 from connserver.admin.restore.fetched import Fetched
+from connserver.config import ClusterConfig
 from connserver.config.rehearsals import Purpose
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.task_file import running_task
 from connserver.util.accounts import acting_as, owner_of
 from connserver.util.files import make_directory, rename_file, replacing
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 TASK_KIND: Final = "restore"
 FOLDER: Final = "restore.d"

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -53,9 +53,7 @@ from connserver.runtime.free_space import device_of
 from connserver.storage.replacement import external_dsn
 from connserver.supervisor.interface.task_file import forget_ended_task
 from connserver.util.quantities import counted, megabytes
-
-if TYPE_CHECKING:
-    from connserver.storage.connection import BoundedConnection
+lazy from connserver.storage.connection import BoundedConnection
 
 SPARE_BYTES: Final = 128 << 20
 DUMP_SHARE: Final = 0.5

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from itertools import groupby
 from math import ceil
 from operator import itemgetter
-from typing import IO, TYPE_CHECKING, Final, TypeAlias
+from typing import IO, Final, TypeAlias
 
 from connserver.admin.backup.attachments import append_attachments
 from connserver.admin.backup.series import Series
@@ -23,9 +23,7 @@ from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
 from connserver.util.quantities import megabytes
-
-if TYPE_CHECKING:
-    from connserver.storage.connection import BoundedConnection
+lazy from connserver.storage.connection import BoundedConnection
 
 Heads: TypeAlias = list[tuple[int, int, int]]
 """The group, era and last op of write-ahead logs."""

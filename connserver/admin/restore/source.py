@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -39,9 +39,7 @@ from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
-
-if TYPE_CHECKING:
-    from connserver.storage.backup_file import BackupFile
+lazy from connserver.storage.backup_file import BackupFile
 
 CLOSE_ENOUGH_S: Final = 60
 """A moment that is at most this much earlier than the requested one needs no explanation."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from connserver.admin.client import Admin
@@ -16,9 +15,7 @@ from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.times import parse_past_time
 from connserver.cluster.admin_api.worlds import DescribeArea
 from connserver.protocol.ids import parse_oid
-
-if TYPE_CHECKING:
-    from connserver.admin.undo.plan import Plan
+lazy from connserver.admin.undo.plan import Plan
 
 
 @operation("undo.plan", VIEWER, Effect.READS, in_console=False)

@@ -22,11 +22,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby, takewhile
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 from uuid import UUID
 
 from msgpack import packb
 
+from connserver.admin.client import Admin
 from connserver.admin.history.change import (
     CLEANUP_HANDLERS,
     Change,
@@ -39,6 +40,7 @@ from connserver.admin.history.change import (
 )
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import is_avatar_state, is_entity_state
+from connserver.admin.history.reading import HistoryReader
 from connserver.admin.undo.ordering import newest_first
 from connserver.admin.undo.past import Past
 from connserver.admin.undo.payments import Payments, confirmable
@@ -62,10 +64,6 @@ from partition.interface.undo import (
     with_timers,
     without_zone,
 )
-
-if TYPE_CHECKING:
-    from connserver.admin.client import Admin
-    from connserver.admin.history.reading import HistoryReader
 
 UNFINISHED = "is not finished: one of its calls is in flight or parked"
 

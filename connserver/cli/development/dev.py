@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -28,15 +28,13 @@ from connserver.cli.screen import as_typed
 from connserver.cli.web_console import free_address
 from connserver.cluster.admin_api.plugins import InvisibleFieldRow
 from connserver.cluster.messages import ProcessRecord
+from connserver.config import ClusterConfig
 from connserver.devtools.debugger import Debugger
 from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sources
 from connserver.devtools.reloader import ROLLBACK_WORD, TASK_MODULES, Reloader
 from connserver.errors import ClusterError
 from connserver.runtime.overlay_files import UNLOCK_PATH, OverlayFiles
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
-    from connserver.supervisor.interface.process import Supervisor
+lazy from connserver.supervisor.interface.process import Supervisor
 
 STABLE_S: Final = 2.0
 """How long gateways that crashed during the start must stay up before the page's address is printed."""

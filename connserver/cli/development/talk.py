@@ -7,7 +7,7 @@ import select
 import sys
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -16,10 +16,8 @@ from connserver.cli.development.short_form import argument_types, has_json_value
 from connserver.cli.find import load
 from connserver.cli.output import at_terminal, echo, json_option, print_json
 from connserver.errors import ClusterError
-
-if TYPE_CHECKING:
-    from connserver.client.blocking import Client, Received
-    from connserver.protocol.encodings import Encoding
+lazy from connserver.client.blocking import Client, Received
+lazy from connserver.protocol.encodings import Encoding
 
 REPLY_TIMEOUT_S: Final = 10.0
 """Longer than a full game holds a login before it refuses it. Also limits the wait after the input ends."""

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.cli.game_data.time_options import readable_time
 from connserver.cli.output import Column, console, echo, print_json, record_table
 from connserver.cluster.admin_api.objects import StoredObject
-
-if TYPE_CHECKING:
-    from connserver.admin.history.records import ChangeList, ChangeRow
+lazy from connserver.admin.history.records import ChangeList, ChangeRow
 
 COLUMNS: Final[list[Column[ChangeRow]]] = [
     ("time", lambda change: readable_time(change.at)),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 
@@ -12,9 +11,7 @@ from connserver.cli.host.backup_source import Selection, load_anywhere, private_
 from connserver.cli.host.moments import moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress
 from connserver.cli.vocabulary import FunctionT
-
-if TYPE_CHECKING:
-    from connserver.admin.past.answers import PastAdmin
+lazy from connserver.admin.past.answers import PastAdmin
 
 
 def past_options(function: FunctionT) -> FunctionT:

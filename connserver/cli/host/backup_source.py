@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -14,9 +14,7 @@ from connserver import system
 from connserver.cli.find import load, load_started
 from connserver.cli.output import TerminalProgress, echo
 from connserver.errors import ConfigError, ConnServerError
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
+lazy from connserver.config import ClusterConfig
 
 
 class Selection(NamedTuple):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import tempfile
-from typing import TYPE_CHECKING
 
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.host.apply import ApplyPlan
 from connserver.admin.host.settings_edit import Draft, edit_settings, open_draft, plan_edit, pull_settings
 from connserver.admin.host.settings_file import show_settings
 from connserver.cli.confirmation import at_terminal
@@ -17,9 +17,6 @@ from connserver.cli.output import TerminalProgress, echo, json_option, print_jso
 from connserver.cli.vocabulary import yes_option
 from connserver.config import Locations
 from connserver.errors import ConnServerError
-
-if TYPE_CHECKING:
-    from connserver.admin.host.apply import ApplyPlan
 
 
 @click.group("config")

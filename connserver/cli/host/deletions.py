@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,9 +12,7 @@ from connserver.admin.host.checks.prerequisites import other_game_file
 from connserver.cli.confirmation import ask_or_abort, confirm
 from connserver.cli.development.typed_lines import can_answer
 from connserver.cli.output import ChangingText, echo
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
+from connserver.config import ClusterConfig
 
 yes_option = click.option(
     "--yes",

@@ -8,7 +8,7 @@ import socket
 import threading
 import weakref
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import system
 from connserver.admin.host.blockers import StartupBlockers
@@ -17,10 +17,8 @@ from connserver.admin.host.supervision import TASK_FAILED, Reporter
 from connserver.cli.output import echo, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.messages import ProcessRecord
+from connserver.config import ClusterConfig
 from connserver.protocol.records import asdict
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 NOTIFY_SOCKET: Final = "NOTIFY_SOCKET"
 CRASHES: Final = {

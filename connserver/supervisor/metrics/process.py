@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver import telemetry
 from connserver.cluster.codec import decode
 from connserver.cluster.messages import ProcessRecord, ProcessTable
 from connserver.config import Endpoint
 from connserver.errors import WireError
-from connserver.runtime.metrics import metrics_socket
+from connserver.runtime.metrics import Answer, metrics_socket
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.transport import sockets, streams
 from connserver.transport.driver import Port, create_process_loop
-
-if TYPE_CHECKING:
-    from connserver.config import Locations
-    from connserver.runtime.metrics import Answer
+lazy from connserver.config import Locations
 
 ANSWER_TIMEOUT_S: Final = 4.0
 """Processes that do not answer within this time are omitted. Prometheus times out after 10 s."""

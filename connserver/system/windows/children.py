@@ -20,12 +20,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from ctypes.wintypes import DWORD, HANDLE
 from queue import Empty, SimpleQueue
-from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+from typing import IO, Any, Final, NamedTuple, NoReturn
+lazy import asyncio
 
 from connserver.system.windows.processes import KILLED_STATUS, call_in_loop, checked, kernel32
-
-if TYPE_CHECKING:
-    import asyncio
 
 assert sys.platform == "win32"
 

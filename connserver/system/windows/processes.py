@@ -10,10 +10,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from ctypes.wintypes import HANDLE
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import asyncio
+from typing import Final
+lazy import asyncio
 
 assert sys.platform == "win32"
 

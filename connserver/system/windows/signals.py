@@ -19,7 +19,8 @@ import threading
 from collections.abc import Callable
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPVOID
 from functools import cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
 
 from connserver.system.windows.permissions import attributes_for
 from connserver.system.windows.processes import (
@@ -30,9 +31,6 @@ from connserver.system.windows.processes import (
     kill_process,
     watch_handle,
 )
-
-if TYPE_CHECKING:
-    import asyncio
 
 assert sys.platform == "win32"
 

@@ -14,12 +14,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from ctypes.wintypes import DWORD, HANDLE
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
 
 from connserver.system.windows.processes import call_in_loop, checked, kernel32
-
-if TYPE_CHECKING:
-    import asyncio
 
 assert sys.platform == "win32"
 

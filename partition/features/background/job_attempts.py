@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from math import ceil
 from types import TracebackType
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 from connserver.errors import NOT_NOW, ClientError, Refused
 from connserver.limits import JOB_HUNG_THREADS, JOB_WAIT_S
@@ -26,9 +26,6 @@ from connserver.protocol.model import Message, Value, is_text
 from partition.kernel.handlers.hang_guard import JobNote
 from partition.kernel.handlers.log_attribution import log_as
 from partition.kernel.handlers.methods import BackgroundFunction, DurableFunction
-
-if TYPE_CHECKING:
-    import asyncio
 
 OnIncident = Callable[[str, BaseException], str]
 """Records what has failed and the exception, and returns the incident's number."""

@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy import asyncio
 
 from msgspec.structs import replace
 
@@ -26,9 +27,6 @@ from partition.kernel.handlers.hang_guard import HangGuard, JobNote
 from partition.kernel.handlers.log_attribution import log_as
 from partition.kernel.handlers.methods import BackgroundFunction, DurableFunction
 from partition.messages.callers import Caller
-
-if TYPE_CHECKING:
-    import asyncio
 
 OnResult = Callable[[Background, Caller, Value, ClientError | None], None]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, named_id, partition_of
@@ -25,10 +25,8 @@ from partition.messages.operations import Refusal, Return
 from partition.messages.payments import Delivery, Payment, Step
 from partition.messages.pending_requests import PendingRequest
 from partition.objects.schema.kinds import USER
-
-if TYPE_CHECKING:
-    from partition.features.http.webhook_replays import WebhookReplays
-    from partition.features.sessions.services import SessionServices
+lazy from partition.features.http.webhook_replays import WebhookReplays
+lazy from partition.features.sessions.services import SessionServices
 
 MAX_TIMEOUTS: Final = 3
 MAX_DECISION_TIMEOUTS: Final = 100

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, Groups, object_id
@@ -20,10 +20,8 @@ from partition.features.ledger.entries import UNFINISHED_STATES
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, ReplayEnded
-
-if TYPE_CHECKING:
-    from partition.features.core import Core
-    from partition.features.ledger.applying import Applying
+lazy from partition.features.core import Core
+lazy from partition.features.ledger.applying import Applying
 
 REPLAY_LOCAL: Final = 0xE_0000
 """The local ID of the `Replay`, in each group's first partition."""

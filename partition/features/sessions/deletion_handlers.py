@@ -7,7 +7,7 @@ migrations apply to it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, get_origin
+from typing import Any, get_origin
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,12 +19,10 @@ from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.invocation import Invocation, about_user
 from partition.kernel.handlers.methods import Method
 from partition.kernel.handlers.policies import Policy
+from partition.messages.callers import Caller
 from partition.objects.schema.kinds import USER
 from partition.objects.tracking.decoded_fields import NEW_OBJECT
-
-if TYPE_CHECKING:
-    from partition.context.context import RunContext
-    from partition.messages.callers import Caller
+lazy from partition.context.context import RunContext
 
 
 class _WithLastFields(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
@@ -11,12 +11,9 @@ from connserver.world.avatar import MOVES, STEER
 from connserver.world.context import running
 from partition.messages.callers import Caller
 from partition.objects.store import Store
-
-if TYPE_CHECKING:
-    from partition.context.context import RunContext
-    from partition.kernel.handlers.effects import Outcome
-    from partition.kernel.handlers.methods import Method
-    from partition.objects.store import Store
+lazy from partition.context.context import RunContext
+lazy from partition.kernel.handlers.effects import Outcome
+lazy from partition.kernel.handlers.methods import Method
 
 ENTITY_HOOKS: Final = frozenset({"think", "_cs_arrive", "_cross_areas", "_crossed_earlier"})
 """The handlers in which an entity acts by itself."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from connserver.errors import ClientError
 from connserver.limits import BORROWED_OBJECTS
@@ -17,10 +17,8 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from partition.objects.tracking.copies import Copy
 from partition.objects.transaction import Transaction
-
-if TYPE_CHECKING:
-    from partition.kernel.handlers.arguments import Parameter, Signature
-    from partition.kernel.handlers.methods import Method, MethodTable
+lazy from partition.kernel.handlers.arguments import Parameter, Signature
+lazy from partition.kernel.handlers.methods import Method, MethodTable
 
 Borrowed: TypeAlias = Mapping[int, int | Copy]
 """The objects of a transaction by their IDs: the ID under which each is stored in this group, or its copy."""

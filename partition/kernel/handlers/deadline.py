@@ -16,15 +16,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
 
 from connserver.system import MAX_KERNEL_TICK_S, on_alarm, sampled_thread_time, set_alarm
 from partition.kernel.handlers.thread_usage import ThreadUsage
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from connserver.cluster.activity_page import ActivityWriter
+lazy from connserver.cluster.activity_page import ActivityWriter
 
 HEARTBEAT_S: Final = 0.25
 """The time between two calls of `Deadline`'s `heartbeat` while a long callback or queue is executed."""

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.errors import ClientError
 from connserver.protocol.ids import named_id
 from partition.kernel.handlers.effects import Outcome
 from partition.objects.schema.kinds import USER
-
-if TYPE_CHECKING:
-    from partition.kernel.handlers.dispatch import BaseDispatcher
+lazy from partition.kernel.handlers.dispatch import BaseDispatcher
 
 MAX_NAME_CHARS: Final = 200
 """Longer names are not sent with a call, and not repeated in an error."""

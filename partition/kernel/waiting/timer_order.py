@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -31,9 +31,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.kernel.waiting.postponed import PROBE_S, Postponed
 from partition.kernel.waiting.retries import Retries
 from partition.kernel.waiting.work import StoredOperation, Work
-
-if TYPE_CHECKING:
-    from partition.kernel.timers import Timer, Timers
+lazy from partition.kernel.timers import Timer, Timers
 
 FAILURES_BEFORE_REQUESTS: Final = 2
 """One timeout can be a stall of the machine, which must not let a player dodge a timer."""

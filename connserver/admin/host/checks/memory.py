@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from connserver.admin.host.checks.stored_state import groups_on
 from connserver.admin.host.database import existing_database, is_running
+from connserver.config import ClusterConfig
 from connserver.config.groups import current_group_count
 from connserver.errors import ClusterError, StorageError
 from connserver.limits import MEMORY_RESERVE_SHARE
@@ -24,9 +25,6 @@ from connserver.runtime.memory_needs import (
 )
 from connserver.runtime.worker_memory import worker_memory_mb
 from connserver.util.quantities import counted
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 MAX_EXPANSION: Final = 4
 """Objects are assumed to need at most this many times the disk space of their database as memory."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 from msgspec import Struct
 
@@ -25,9 +25,6 @@ from partition.features.background.job_processes.messages import Finished, NearT
 from partition.kernel.handlers.effects import Background
 from partition.kernel.handlers.log_attribution import log_as
 from partition.kernel.handlers.methods import BackgroundFunction
-
-if TYPE_CHECKING:
-    import asyncio
 
 OnResult = Callable[[Value, ClientError | None], None]
 

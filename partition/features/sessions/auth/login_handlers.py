@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -13,12 +13,10 @@ from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.verdicts import raise_evident_refusal
 from connserver.protocol.model import Value
 from partition.context.checks import IN_LOGIN, with_remedy
+from partition.context.context import RunContext
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.effects import Background
 from partition.kernel.handlers.methods import Method
-
-if TYPE_CHECKING:
-    from partition.context.context import RunContext
 
 
 def is_login_continuation(function: Callable[..., Any]) -> bool:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from math import dist, inf
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -31,10 +31,8 @@ from connserver.world.maps.chunks import (
     ChunkKey,
     ChunkTiles,
 )
-
-if TYPE_CHECKING:
-    from partition.features.worlds.entries import Player
-    from partition.features.worlds.terrain.terrain import Terrain
+lazy from partition.features.worlds.entries import Player
+lazy from partition.features.worlds.terrain.terrain import Terrain
 
 REACH_SIGHTS: Final = 1.5
 REACH_TILES: Final = 8
