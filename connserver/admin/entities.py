@@ -15,6 +15,7 @@ from connserver.admin.polling import attempts
 from connserver.cluster.admin_api.objects import GetObject, StoredObject
 from connserver.errors import TRY_AGAIN, NotFound, Retryable
 from connserver.protocol.ids import format_oid
+lazy from partition.interface.worlds import locator_id
 
 HANDOVER_TIMEOUT_S: Final = 2.0
 
@@ -49,8 +50,6 @@ def stored_id(admin: Admin, oid: int) -> str:
 
 
 def _locate(admin: Admin, entity: int) -> str | None:
-    from partition.interface.worlds import locator_id
-
     try:
         return format_oid(admin.call(GetObject(oid=format_oid(locator_id(entity)))).fields["body"])
     except NotFound:

@@ -18,6 +18,7 @@ from connserver.cli.vocabulary import dry_run_option, yes_option
 from connserver.protocol.ids import MAX_GROUPS
 from connserver.runtime.memory_needs import mebibytes
 from connserver.util.quantities import counted
+lazy from connserver.config import ranges
 
 
 @click.group("group", commands=[list_groups_command])
@@ -76,8 +77,6 @@ def grow_command(context: click.Context, count: int | None, yes: bool, dry_run: 
 
 
 def _print_growth_plan(plan: GrowthPlan, say: Callable[[str], None]) -> None:
-    from connserver.config import ranges
-
     suited = f"; the machines' CPU cores suit {plan.suggested}" if plan.suggested else ""
     if not plan.sources:
         say(f"Nothing to split: the cluster already has {counted(plan.before, 'group')}{suited}.")

@@ -8,6 +8,7 @@ import click
 
 from connserver.cli.output import echo, json_option, print_json
 from connserver.errors import ClusterError
+lazy from connserver.admin.host.libraries import install_libraries
 
 
 @click.command("install")
@@ -27,8 +28,6 @@ def install_command(context: click.Context, paths: tuple[Path, ...], quiet: bool
       cs-cluster install
       cs-cluster install /etc/gems/cluster.toml
     """
-    from connserver.admin.host.libraries import install_libraries
-
     default = Path(context.find_root().obj["cluster"] or ".")
     if not paths and not default.parent.exists():  # `node join` writes the file itself last
         raise ClusterError(f"{default} does not exist; pass the game's directory as an argument")

@@ -8,6 +8,8 @@ from connserver.cli.find import admin
 from connserver.cli.output import console, echo, json_option, on_one_line, print_json, table
 from connserver.limits import ADMIN_ROWS
 from connserver.runtime.log_files import TIME_PREFIX, LogFields, parse
+lazy from connserver.admin.incidents import incident_lines, list_incidents
+lazy from connserver.admin.logs import tail
 
 
 @click.command("logs")
@@ -52,9 +54,6 @@ def logs_command(
       cs-cluster logs --incidents
       cs-cluster logs --incident n1-7
     """
-    from connserver.admin.incidents import incident_lines
-    from connserver.admin.logs import tail
-
     if lists_incidents:
         _print_incidents(context, count, as_json=as_json)
         return
@@ -72,8 +71,6 @@ def logs_command(
 
 
 def _print_incidents(context: click.Context, count: int, *, as_json: bool) -> None:
-    from connserver.admin.incidents import list_incidents
-
     if not 1 <= count <= ADMIN_ROWS:
         raise click.BadParameter(f"must be from 1 to {ADMIN_ROWS} with --incidents", param_hint="--lines")
     with admin(context, lazy=True) as cluster:

@@ -13,13 +13,17 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
+lazy import webbrowser
 
 import click
 lazy from rich.console import Console, RenderableType
 lazy from rich.live import Live
+lazy from rich.table import Table
 lazy from rich.text import Text
 
 from connserver import system
+from connserver.system import has_desktop
+lazy from connserver.cluster.admin_api.base import json_default
 
 PLAIN_WIDTH: Final = 160
 """Width of tables in a file or pipe."""
@@ -58,10 +62,6 @@ def echo(text: str = "", *, nl: bool = True, err: bool = False) -> None:
 
 def open_page(address: str) -> None:
     """Print the address of a web page, and open it in the browser if there is a graphical desktop."""
-    import webbrowser
-
-    from connserver.system import has_desktop
-
     echo(address)
     if has_desktop():
         webbrowser.open(address)
@@ -69,15 +69,11 @@ def open_page(address: str) -> None:
 
 def words(text: str = "", style: str = "") -> Text:
     """Return a string as escaped rich `Text`."""
-    from rich.text import Text
-
     return Text(escaped(text), style=style)
 
 
 def print_json(document: Any, *, pretty: bool = True) -> None:
     """Print a record or other value as one JSON document. Bytes are written as base64, as for clients."""
-    from connserver.cluster.admin_api.base import json_default
-
     echo(json.dumps(document, indent=2 if pretty else None, ensure_ascii=False, default=json_default))
 
 
@@ -88,8 +84,6 @@ def at_terminal() -> bool:
 
 def console() -> Console:
     """The console that tables are printed to."""
-    from rich.console import Console
-
     return Console(width=None if at_terminal() else PLAIN_WIDTH, highlight=False, soft_wrap=False)
 
 
@@ -106,8 +100,6 @@ class ChangingText:
             self.clear()
         if text == self._shown or not at_terminal():
             return
-        from rich.live import Live
-
         self._shown = text
         if self._live is None:
             self._live = Live(console=console(), auto_refresh=False, transient=True)
@@ -164,8 +156,6 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str =
     Cells in the column `state` are coloured. Cells in the column `action` are not wrapped, so that they can
     be copied.
     """
-    from rich.table import Table
-
     rich_table = Table(
         box=None, pad_edge=False, title=title or None, title_justify="left", title_style="bold"
     )

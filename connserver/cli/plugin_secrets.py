@@ -20,7 +20,10 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
+lazy from connserver.admin.plugins.plugin_secrets import list_secrets, remove_secret, set_secret
+lazy from connserver.cli.secret_input import read_secret
 lazy from connserver.cluster.admin_api.plugins import SecretRow
+lazy from connserver.plugin.secrets import NAME_RULE, is_secret_name
 
 COLUMNS: Final[Sequence[Column[SecretRow]]] = (
     ("name", lambda secret: secret.name),
@@ -43,8 +46,6 @@ def secret_command() -> None:
 
 
 def _checked_name(context: click.Context, parameter: click.Parameter, name: str) -> str:
-    from connserver.plugin.secrets import NAME_RULE, is_secret_name
-
     if not is_secret_name(name):  # not repeated in the message, because it may be NAME=value
         raise click.BadParameter(f"{NAME_RULE}. The value is read from a prompt, standard input or --file")
     return name
@@ -69,9 +70,6 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
       cs-cluster secret set PAY_SECRET
       cs-cluster secret set APP_STORE_KEY --file AuthKey.p8
     """
-    from connserver.admin.plugins.plugin_secrets import set_secret
-    from connserver.cli.secret_input import read_secret
-
     with admin(context) as cluster, TerminalProgress() as progress:
         value = read_secret(name, file)
         result = set_secret(cluster, name, value=value, show=progress.show, warn=partial(echo, err=True))
@@ -91,8 +89,6 @@ def list_command(context: click.Context, as_json: bool) -> None:
     Example:
       cs-cluster secret list
     """
-    from connserver.admin.plugins.plugin_secrets import list_secrets
-
     with admin(context) as cluster, TerminalProgress() as progress:
         listing = list_secrets(cluster, show=progress.show)
     if as_json:
@@ -117,8 +113,6 @@ def remove_command(context: click.Context, name: str, as_json: bool) -> None:
     Example:
       cs-cluster secret remove PAY_SECRET
     """
-    from connserver.admin.plugins.plugin_secrets import remove_secret
-
     with admin(context) as cluster, TerminalProgress() as progress:
         result = remove_secret(cluster, name, show=progress.show)
     if as_json:

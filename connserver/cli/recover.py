@@ -18,6 +18,7 @@ from connserver.cluster.outage import find_outage
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
+lazy from connserver.storage.counts import count_contents
 
 NOTHING_TO_RECOVER: Final = f"no group needs a new era\n\n{WAYS_BACK}"
 
@@ -145,8 +146,6 @@ def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
 
 def describe_deletion(config: ClusterConfig, groups: list[int]) -> str:
     """Describe what is deleted from PostgreSQL when these groups are archived again from their logs."""
-    from connserver.storage.counts import count_contents
-
     try:
         with counting(config, ChangingText().show) as connection:
             contents = count_contents(connection, groups)

@@ -24,6 +24,7 @@ from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
 from connserver.system import shell_words
 from connserver.util.addresses import is_wildcard
+lazy from connserver.runtime.web_files.site import Site
 
 WAIT_REPORT_DELAY_S: Final = 1.0
 """Without a terminal, what a process waits for is shown after this time."""
@@ -133,8 +134,6 @@ def show_table(records: Sequence[ProcessRecord], file: Path, *, foreground: bool
 
 def page_address(config: ClusterConfig, records: Sequence[ProcessRecord]) -> str:
     """Return the URL of the web page at this host's first ready gateway, or "" if there is none."""
-    from connserver.runtime.web_files.site import Site
-
     config = active_config(config)
     settings = config.gateway
     if settings.files is None or settings.proxy_protocol:

@@ -18,7 +18,9 @@ from connserver.config import ClusterConfig
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
 from connserver.errors import StateChanged
+lazy from connserver.admin.history.records import change_row
 lazy from connserver.admin.undo.plan import Plan
+lazy from connserver.admin.undo.summary import summarize
 lazy from connserver.config import Locations
 
 MAX_PLANS: Final = 16
@@ -38,9 +40,6 @@ class UndoPlans:
 
     def add(self, plan: Plan) -> dict[str, object]:
         """Keep a plan, and describe it for the page. Its number is under the key `plan`."""
-        from connserver.admin.history.records import change_row
-        from connserver.admin.undo.summary import summarize
-
         with self._lock:
             self._last_number = number = self._last_number + 1
             self._plans[number] = plan

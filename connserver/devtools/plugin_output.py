@@ -17,6 +17,8 @@ from heapq import merge
 from pathlib import Path
 from typing import Any, Final
 
+lazy from watchfiles import awatch
+
 from connserver import system
 from connserver.runtime.log_files import LogFile, parse
 from connserver.system import why_unsupported
@@ -292,8 +294,6 @@ class PluginOutput:
 
     async def run(self) -> None:
         """Follow the logs until cancelled."""
-        from watchfiles import awatch
-
         self._notes.publish()  # replaces those of the last run
         try:
             async for _ in awatch(

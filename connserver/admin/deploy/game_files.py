@@ -14,6 +14,7 @@ from connserver.errors import ClusterError, PluginLoadError
 from connserver.plugin.package import files_of, folder_digest
 from connserver.plugin.requirements import requirements_of
 from connserver.runtime.web_files.problems import public_files
+lazy from connserver.config.plugin_manifest import read_manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +33,6 @@ class GameFiles:
 
 def game_files(config: ClusterConfig) -> GameFiles:
     """Raises ClusterError if a file cannot be deployed."""
-    from connserver.config.plugin_manifest import read_manifest
-
     public = {SETTINGS: config.file}
     compiled = set[str]()
     for plugin in config.plugins:

@@ -36,6 +36,7 @@ from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import Groups, format_oid, named_id
 from connserver.system import is_local_process
+lazy from connserver.system.event_loop import new_event_loop
 
 SENDERS_PER_ROOM: Final = 4
 OPERATIONS_PER_SENDER: Final = 25.0
@@ -97,7 +98,6 @@ def run_drill(
     on_kill: Callable[[], None] = lambda: None,
 ) -> DrillResult:
     """Run a prepared drill. `on_kill` is called just before the processes are killed."""
-    from connserver.system.event_loop import new_event_loop
 
     def kill() -> None:
         on_kill()

@@ -109,8 +109,6 @@ def stop_supervisor(supervisor: psutil.Process, clock: Clock = time) -> None:
 
 def has_exited(process: psutil.Process) -> bool:
     """Whether the process has exited. A zombie counts as exited."""
-    import psutil
-
     try:
         return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

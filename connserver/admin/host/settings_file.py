@@ -17,6 +17,8 @@ from connserver.config.differences import Difference
 from connserver.config.shared import changes, shared_text
 from connserver.supervisor.interface.settings import read_settings
 from connserver.util.text_file import decode_text
+lazy from connserver.config.editing import with_settings, with_values
+lazy from connserver.config.node_tables import with_groups
 
 ConfigLoader: TypeAlias = Callable[[str | None], "ClusterConfig"]
 """Loads this host's configuration from cluster.toml, or from the given text in its place."""
@@ -76,16 +78,11 @@ def file_state(
 
 def file_text(config: ClusterConfig, settings: str) -> str:
     """Return the text of the cluster.toml of `config`, changed to have these shared settings."""
-    from connserver.config.editing import with_settings
-
     return with_settings(decode_text(config.file.read_bytes()), shared_text(config), settings)
 
 
 def active_text(admin: Admin, state: FileState) -> str:
     """Return this host's cluster.toml as it would be if it had exactly the settings that are in effect."""
-    from connserver.config.editing import with_values
-    from connserver.config.node_tables import with_groups
-
     config = admin.config
     running = next(iter(read_settings(admin.locations.cluster_dir).values()))
     text = file_text(config, state.active)

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+lazy import psutil
+
 from connserver.admin.client import Admin
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.following import follow_operations
@@ -99,8 +101,6 @@ def _drain_others(admin: Admin, load_config: ConfigLoader, progress: Progress) -
 
 def _only_address() -> str:
     """Return this machine's IPv4 address, if it has exactly one besides the loopback address."""
-    import psutil
-
     rows = [row for rows in psutil.net_if_addrs().values() for row in rows if row.family == socket.AF_INET]
     addresses = [row.address for row in rows if not is_loopback(row.address)]
     if len(addresses) != 1:

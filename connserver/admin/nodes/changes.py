@@ -29,6 +29,7 @@ from connserver.config.new_node import new_node
 from connserver.config.shared import shared_text
 from connserver.errors import ClusterError
 from connserver.util.addresses import is_host
+lazy from gossip.interface import REPLICAS
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,8 +236,6 @@ class _NodeChange:
         self._list.apply(edit, self._say)
 
     def _describe_restarts(self) -> str:
-        from gossip.interface import REPLICAS
-
         staying = [name for name in self._active if name != self._removed]
         which = f"{staying[0]} restarts" if len(staying) == 1 else "The nodes restart one at a time"
         after = self._nodes.keys() - {self._removed}

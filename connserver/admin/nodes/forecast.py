@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.status import Status
 from connserver.errors import ClusterError
+lazy from gossip.interface import REPLICAS, all_moves
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +23,6 @@ class Forecast:
 
     def after(self, *, added: str = "", removed: str = "") -> list[str]:
         """Describe the effects of adding and removing these nodes. Raises ClusterError if impossible."""
-        from gossip.interface import REPLICAS, all_moves
-
         holders = [name for name in (*self.holders, added) if name not in ("", removed)]
         if removed and not holders:
             raise ClusterError(

@@ -10,14 +10,13 @@ from connserver.cluster.admin_api.status import Status
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.util.resolver import RESOLVER
+lazy from connserver.config import is_one_machine, ranges, worker_ports
 
 CONNECT_TIMEOUT_S: Final = 5.0
 
 
 def next_ports(config: ClusterConfig, group: int) -> dict[str, int]:
     """Return the port of this group's worker on each node that has a port left; none on a single machine."""
-    from connserver.config import is_one_machine, worker_ports
-
     if is_one_machine(config.nodes):
         return {}
     ports = {node.name: worker_ports(config, node.name, group + 1) for node in config.nodes}
@@ -26,8 +25,6 @@ def next_ports(config: ClusterConfig, group: int) -> dict[str, int]:
 
 def check_ports(config: ClusterConfig, status: Status, groups: range) -> dict[str, list[int]]:
     """Return each node's ports for these new groups. Raises ClusterError if one is taken or blocked."""
-    from connserver.config import is_one_machine, worker_ports
-
     if not groups or is_one_machine(config.nodes):
         return {}
     ports = {}
@@ -41,8 +38,6 @@ def check_ports(config: ClusterConfig, status: Status, groups: range) -> dict[st
 
 
 def _refuse_unusable(node: str, host: str, ports: list[int]) -> None:
-    from connserver.config import ranges
-
     for port in ports:
         try:
             RESOLVER.connect(host, port, CONNECT_TIMEOUT_S).close()

@@ -35,6 +35,7 @@ from connserver.config import ClusterConfig, NodeConfig, worker_ports
 from connserver.config.active_settings import stored_settings
 from connserver.config.checks import check_all
 from connserver.config.differences import Difference, differences
+from connserver.config.editing import with_settings
 from connserver.config.node_tables import names_of, with_groups, with_leaving, with_node, without_node
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
@@ -124,8 +125,6 @@ class NodeList:
         is replaced, and the host gets a cluster secret and a node of its own. No node is added, so the checks
         for new nodes are left out.
         """
-        from connserver.config.editing import with_settings
-
         node = self.active.nodes[0]
         nodes = (replace(node, host=host),)
         text = with_settings(

@@ -18,6 +18,7 @@ from connserver.cluster.admin_api.objects import CallMethodIfExists
 from connserver.cluster.admin_api.players import ERASURE_PHASES, EraseUser, Erasure, ListErasures
 from connserver.errors import ClusterError, Retryable
 from connserver.protocol.ids import named_id, parse_oid
+lazy from partition.interface.exports import COLLECT, NAME_ARGUMENT, value_of
 
 POLL_INTERVAL_S: Final = 0.1
 ERASURE_TIMEOUT_S: Final = 10.0
@@ -66,8 +67,6 @@ class _Collected(AdminRecord):
 @operation("user.export", OPERATOR, Effect.READS)
 def export_user(admin: Admin, user: Name) -> Export:
     """Collect a user's data, as described in `partition.context.exports`."""
-    from partition.interface.exports import COLLECT, value_of
-
     oid = named_id("user", require_user(admin, identify_user(admin, user)).user)
     collected = parse_reply(admin.read(lambda: call_method(admin, oid, COLLECT, {})), _Collected)
     for call in collected.pending:
@@ -81,8 +80,6 @@ def _collect_part(admin: Admin, call: _PendingCall) -> object:
     """Run one call of an export, also on an avatar that is in another partition or crosses a border
     meanwhile.
     """
-    from partition.interface.exports import NAME_ARGUMENT
-
     fields = dict(call.arguments)
     name = fields.pop(NAME_ARGUMENT, "")
     oid = call.target

@@ -18,6 +18,7 @@ from connserver.admin.times import iso_time
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import named_id, parse_oid
+lazy from connserver.parts.purchases.kinds import owner_name
 
 UNCLAIMED: Final = ("listed", "waiting", "unlock")
 
@@ -66,8 +67,6 @@ def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> Sa
 def _recover_sale(
     admin: Admin, shop: str, store: str, sale: dict[str, Any], user: str, *, is_from_store: bool
 ) -> SaleRow:
-    from connserver.parts.purchases.kinds import owner_name
-
     owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
     reply = _call(admin, *owner, f"{shop}.report-sale", store=store, sale=sale, is_requested=is_from_store)
     state = reply["result"]

@@ -6,6 +6,9 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+lazy from joserfc import jwt
+lazy from joserfc.jwk import OctKey
+
 from connserver.client.keeping import new_key
 from connserver.errors import ClusterError
 from connserver.limits import GUEST_ROLE
@@ -19,9 +22,6 @@ def sign_tokens(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Seq
 
     Raises ClusterError if the cluster does not use `hmac`, or if its secret cannot be read.
     """
-    from joserfc import jwt
-    from joserfc.jwk import OctKey
-
     if auth.provider != "hmac" or auth.secret_file is None:
         hint = "; `cs-cluster user key` creates an API key for a program" if auth.provider == "plugin" else ""
         raise ClusterError(

@@ -18,6 +18,7 @@ from connserver.cluster.admin_api.plugins import PluginRow
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.plugin.package import Package, pack
+lazy from connserver.config.plugin_manifest import read_manifest
 
 
 def pack_folder(folder: Path) -> Package:
@@ -30,8 +31,6 @@ def pack_folder(folder: Path) -> Package:
 
 def plugin_name(folder: Path) -> str:
     """Return the name of the plugin in a folder. Raises ClusterError if its plugin.toml is invalid."""
-    from connserver.config.plugin_manifest import read_manifest
-
     try:
         return read_manifest(folder, built=False).name
     except PluginLoadError as error:

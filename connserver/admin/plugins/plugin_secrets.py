@@ -20,6 +20,7 @@ from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
 from connserver.config import ClusterConfig, Locations, is_one_machine
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+lazy from connserver.plugin.secret_cipher import encrypt, key_file
 
 MAX_WRITES: Final = 5
 
@@ -41,8 +42,6 @@ def set_secret(
     warn: Callable[[str], None] = ignore,
 ) -> SecretChanged:
     """Set or replace a secret. `warn` is called if a key file had to be created."""
-    from connserver.plugin.secret_cipher import encrypt
-
     ciphertext = encrypt(_ensure_key_file(admin.config, warn), name, value)
     updated = time.time()
     results = _change_all_groups(admin, name, lambda group: SetSecret(group, name, ciphertext, updated), show)
@@ -80,8 +79,6 @@ def _merge(copies: Sequence[SecretRow], group_count: int) -> SecretRow:
 
 def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path:
     """Return the file with the cluster secret, creating it if a single-machine cluster has none yet."""
-    from connserver.plugin.secret_cipher import key_file
-
     file = key_file(config)
     if any(file.resolve().is_relative_to(plugin.path.resolve()) for plugin in config.plugins):
         raise ClusterError(

@@ -14,6 +14,7 @@ from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.screen import CALLED_AS, program
 from connserver.devtools.scaffold import GAMES, RESERVED, Game, is_game_name, scaffold
 from connserver.errors import ClusterError, PluginLoadError
+lazy from connserver.world.maps.extra import import_libraries
 
 
 @click.command("new")
@@ -63,8 +64,6 @@ def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> N
 
 
 def _warn_of_missing_extra() -> None:
-    from connserver.world.maps.extra import import_libraries
-
     try:
         import_libraries()
     except PluginLoadError as error:

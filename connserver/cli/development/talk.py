@@ -16,7 +16,8 @@ from connserver.cli.development.short_form import argument_types, has_json_value
 from connserver.cli.find import load
 from connserver.cli.output import at_terminal, echo, json_option, print_json
 from connserver.errors import ClusterError
-lazy from connserver.client.blocking import Client, Received
+lazy from connserver.client.blocking import Client, Received, encoding_of
+lazy from connserver.config import Endpoint
 lazy from connserver.protocol.encodings import Encoding
 
 REPLY_TIMEOUT_S: Final = 10.0
@@ -58,8 +59,6 @@ def send_command(
       cs-cluster send '<msg method="chat.join" room="lobby"/>' --wait 10
       cs-cluster send msg:chat.say room:lobby text:hi
     """
-    from connserver.client.blocking import encoding_of
-
     text = normalize_message("\n".join(message))
     if not text:
         raise click.BadArgumentUsage('the message is empty; write one, such as \'{"msg":"ping"}\'')
@@ -90,9 +89,6 @@ def normalize_message(text: str) -> str:
 
 def connect(context: click.Context, gateway: str | None, encoding: Encoding) -> Client:
     """Connect to `gateway`, or else to the first configured gateway that accepts the connection."""
-    from connserver.client.blocking import Client
-    from connserver.config import Endpoint
-
     if gateway is not None:
         try:
             endpoints = [Endpoint.parse(gateway)]
@@ -147,8 +143,6 @@ def client_command(context: click.Context, gateway: str | None, encoding: str, a
       cs-cluster client --encoding classic
       echo 'ping text=hi' | cs-cluster client
     """
-    from connserver.protocol.encodings import Encoding
-
     wire_encoding = Encoding[encoding.upper()]
     with connect(context, gateway, wire_encoding) as client:
         return Terminal(client, as_json=as_json).run()
@@ -198,9 +192,6 @@ class Terminal:
         return bool(data)
 
     def _send(self, text: str) -> None:
-        from connserver.client.blocking import encoding_of
-        from connserver.protocol.encodings import Encoding
-
         try:
             if text[0] not in "<{" and not text.startswith("msg:"):
                 message = short_form(text)

@@ -10,6 +10,11 @@ import click
 from connserver.admin.output_files import refuse_foreign_file, save
 from connserver.cli.find import load
 from connserver.cli.output import echo
+lazy from connserver.devtools.game_types.csharp import write_csharp
+lazy from connserver.devtools.game_types.description import read_game
+lazy from connserver.devtools.game_types.gdscript import write_gdscript
+lazy from connserver.devtools.game_types.python import write_python
+lazy from connserver.devtools.game_types.typescript import write_typescript
 
 MARKER: Final = "Written by `cs-cluster types`"
 """Identifies a generated file, in whose first comment it appears."""
@@ -30,12 +35,6 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
     Example:
       cs-cluster types web/types.d.ts game_types.py
     """
-    from connserver.devtools.game_types.csharp import write_csharp
-    from connserver.devtools.game_types.description import read_game
-    from connserver.devtools.game_types.gdscript import write_gdscript
-    from connserver.devtools.game_types.python import write_python
-    from connserver.devtools.game_types.typescript import write_typescript
-
     for file in files:
         if not file.name.endswith((".ts", ".py", ".gd", ".cs")):
             raise click.UsageError(

@@ -12,6 +12,7 @@ from connserver.cli.host.moments import moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress
 from connserver.cli.vocabulary import FunctionT
 lazy from connserver.admin.past.answers import PastAdmin
+lazy from connserver.admin.past.reading import read_backup
 
 
 def past_options(function: FunctionT) -> FunctionT:
@@ -30,8 +31,6 @@ def past_options(function: FunctionT) -> FunctionT:
 @contextmanager
 def past_admin(context: click.Context, selection: Selection, *, quiet: bool) -> Iterator[PastAdmin]:
     """Open the selected moment."""
-    from connserver.admin.past.reading import read_backup
-
     config = load_anywhere(context)
     with private_folder() as scratch, TerminalProgress(quiet=quiet) as progress:
         file = selected_file(selection, config, scratch, quiet=quiet)

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import click
 
+from connserver.admin.backup.ambiguity import AmbiguousMark
 from connserver.cli.confirmation import at_terminal, choose
 from connserver.cli.game_data.time_options import PAST_TIME
 from connserver.cli.output import echo, on_one_line
@@ -36,8 +37,6 @@ def _asking_for_mark(function: FunctionT) -> FunctionT:
 
     @wraps(function)
     def command(*arguments: Any, **options: Any) -> Any:
-        from connserver.admin.backup.ambiguity import AmbiguousMark
-
         try:
             return function(*arguments, **options)
         except AmbiguousMark as error:

@@ -19,6 +19,7 @@ from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import ClusterConfig
 from connserver.protocol.records import asdict
+lazy from connserver.cli.plugins import print_pending_reloads
 
 NOTIFY_SOCKET: Final = "NOTIFY_SOCKET"
 CRASHES: Final = {
@@ -51,8 +52,6 @@ class TerminalReporter(Reporter):
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
         """See Reporter."""
-        from connserver.cli.plugins import print_pending_reloads
-
         self._screen.clear()
         self._is_up = True
         if self._as_json:
