@@ -9,8 +9,6 @@ that outlives a connection, and each `room` holds the client's copy of one room.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from connserver.client.effects import State
 from connserver.client.events import (
     Change,
@@ -49,9 +47,9 @@ from connserver.errors import (
 )
 from connserver.protocol.world_state import TrackedEntity, WorldEvent
 
-if TYPE_CHECKING:
-    from connserver.client.shell import Client
-    from connserver.client.sync import SyncClient
+# Importing asyncio and websockets takes longer than all of `cs-cluster send`.
+lazy from connserver.client.shell import Client
+lazy from connserver.client.sync import SyncClient
 
 __all__ = [
     "Change",
@@ -92,16 +90,3 @@ __all__ = [
     "WorldEvent",
     "WorldMap",
 ]
-
-
-def __getattr__(name: str) -> type[Client] | type[SyncClient]:
-    # Imported lazily: importing asyncio and websockets takes longer than all of `cs-cluster send`.
-    if name == "Client":
-        from connserver.client.shell import Client
-
-        return Client
-    if name == "SyncClient":
-        from connserver.client.sync import SyncClient
-
-        return SyncClient
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
