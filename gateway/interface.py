@@ -1,14 +1,13 @@
-"""All that the tools may import from the gateway: its certificate, its login check and its entry point."""
+"""All that the tools may import from the gateway: its certificate and its entry point."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from gateway.authentication import authenticator
 from gateway.certificate import Certificate, server_context
 lazy from connserver.runtime.process import ProcessOptions
 
-__all__ = ["Certificate", "authenticator", "load_main", "server_context"]
+__all__ = ["Certificate", "load_main", "server_context"]
 
 
 def load_main() -> Callable[[ProcessOptions], int]:

@@ -73,7 +73,6 @@ class WorkerLinks:
         owner: LinksOwner,
     ) -> None:
         self._loop = loop
-        self._options = options
         self._links = links
         self._distribution = distribution
         self._owner = owner

@@ -149,13 +149,12 @@ class Daemon:
         context: sockets.Context,
         folder: NodeFolder,
         options: ProcessOptions,
-        timing: MembershipTiming | None = None,
     ) -> None:
         self.ended: asyncio.Future[int] = loop.create_future()
         self._loop = loop
         self._options = options
         self._folder = folder
-        timing = timing or (SINGLE_NODE_TIMING if len(options.config.nodes) == 1 else MembershipTiming())
+        timing = SINGLE_NODE_TIMING if len(options.config.nodes) == 1 else MembershipTiming()
         self._interval_s = timing.heartbeat_s
         self._failed = False
         self._routes: Routes | None = None

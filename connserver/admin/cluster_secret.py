@@ -54,13 +54,8 @@ def finish_rotation(path: Path) -> SecretFile:
     return SecretFile(file=str(path), secrets=1)
 
 
-def create_secret_file(
-    path: Path, secrets: Sequence[str], retired: Sequence[bytes] = (), *, owner: Owner | None = None
-) -> None:
-    """Write a new secret file that only its owner can read. Raises ClusterError if it exists.
-
-    `retired`: see `connserver.transport.security.retired_keys`.
-    """
+def create_secret_file(path: Path, secrets: Sequence[str], *, owner: Owner | None = None) -> None:
+    """Write a new secret file that only its owner can read. Raises ClusterError if it exists."""
     try:
         descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, owner=owner)
     except FileExistsError:
@@ -70,7 +65,7 @@ def create_secret_file(
     except OSError as error:
         raise ClusterError(f"{path} cannot be created: {error.strerror}") from None
     with os.fdopen(descriptor, "wb") as stream:
-        stream.write(_content(secrets, retired))
+        stream.write(_content(secrets, ()))
         stream.flush()
         system.fsync(stream.fileno())
 

@@ -169,9 +169,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str =
     return rich_table
 
 
-def record_table[RecordT](
-    columns: Sequence[Column[RecordT]], records: Iterable[RecordT], *, title: str = ""
-) -> RenderableType:
+def record_table[RecordT](columns: Sequence[Column[RecordT]], records: Iterable[RecordT]) -> RenderableType:
     """Return a `table` with one row for each record."""
     rows = ([cell(record) for _, cell in columns] for record in records)
-    return table([name for name, _ in columns], rows, title=title)
+    return table([name for name, _ in columns], rows)

@@ -196,10 +196,10 @@ def absolute(base: Path, written: str) -> Path:
     return Path(normpath(base / path))  # not resolve(): a mounted secret can be a link whose target changes
 
 
-def did_you_mean(word: str, known: Iterable[str], cutoff: float = 0.6) -> str:
+def did_you_mean(word: str, known: Iterable[str]) -> str:
     """`; did you mean 'x'?` if a known word is similar, else the known words; appended to a message."""
     names = sorted(known)
-    near = nearest(word, names, cutoff)
+    near = nearest(word, names)
     return f"; did you mean {near[0]!r}?" if near else f"; valid names: {', '.join(names)}"
 
 

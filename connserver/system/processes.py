@@ -22,7 +22,6 @@ __all__ = [
     "PR_SET_PDEATHSIG",
     "PR_SET_PTRACER",
     "PTRACE_DISABLED",
-    "allow_tracing",
     "describe_errno",
     "describe_exit",
     "die_with_parent",
@@ -137,11 +136,6 @@ def process_exists(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
-
-
-def allow_tracing(pid: int) -> None:
-    """Let this other process, and its children, read this one's memory where Yama would forbid it."""
-    prctl(PR_SET_PTRACER, pid)
 
 
 def ptrace_scope() -> int:

@@ -194,13 +194,12 @@ class Flush:
     """Coalesces calls of `mark` into one call of `action`.
 
     The action runs as soon as a turn of the loop adds no more marks, and at most `delay_ms` after the first.
-    Under load, when marks arrive in at least `batching_bursts` bursts per delay, it runs only once per
+    Under load, when marks arrive in at least BATCHING_BURSTS bursts per delay, it runs only once per
     `delay_ms`.
     """
 
     __slots__ = (
         "_action",
-        "_batching_bursts",
         "_bursts",
         "_clock",
         "_delay_s",
@@ -219,7 +218,6 @@ class Flush:
         loop: asyncio.AbstractEventLoop,
         action: Callable[[], None],
         delay_ms: float = FLUSH_DELAY_MS,
-        batching_bursts: float = BATCHING_BURSTS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._loop = loop
@@ -227,7 +225,6 @@ class Flush:
         self._delay_s = delay_ms / 1000
         self._clock = clock  # uvloop's clock does not advance within a turn, and counts milliseconds
         self._last_flush = self._window_start = self._last_mark = self._flush_by = clock()
-        self._batching_bursts = batching_bursts
         self._bursts = 0
         """The bursts of marks since `_window_start`, which decide `_is_batching` for the next window."""
         self._is_batching = False
@@ -264,6 +261,6 @@ class Flush:
         self._last_flush = now = self._clock()
         elapsed = now - self._window_start
         if elapsed >= WINDOW_DELAYS * self._delay_s:
-            self._is_batching = self._bursts * self._delay_s >= self._batching_bursts * elapsed
+            self._is_batching = self._bursts * self._delay_s >= BATCHING_BURSTS * elapsed
             self._bursts, self._window_start = 0, now
         self._action()

@@ -8,10 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from itertools import islice
 from typing import Any, ClassVar, TypeVar
-
-import msgspec
 
 from connserver.cluster.messages import Image
 from connserver.errors import WireError
@@ -164,22 +161,6 @@ class SystemObjects:
             decoded = _read(image, record)
             if decoded is not None:
                 yield image.oid, decoded
-
-    def scan(self, record: type[R]) -> Iterator[tuple[int, R]]:
-        """Like `all`, but in any order and much faster. The objects must not change meanwhile.
-
-        `record` may declare only some of the stored fields.
-        """
-        decode = msgspec.msgpack.Decoder(record).decode
-        all_oids, all_data = self._store.scan(record.KIND)
-        while oids := list(islice(all_oids, PROGRESS_OBJECTS)):
-            self.on_progress()
-            data = list(islice(all_data, PROGRESS_OBJECTS))
-            try:
-                yield from zip(oids, list(map(decode, data)), strict=True)
-            except msgspec.DecodeError, RecursionError:
-                records = ((oid, self.get(oid, record)) for oid in oids)
-                yield from ((oid, decoded) for oid, decoded in records if decoded is not None)
 
     def count(self, record: type[R]) -> int:
         """The number of objects of a record type, including damaged ones."""

@@ -143,10 +143,6 @@ class Store(LiveObjects):
         images = chain.from_iterable(map(self._images.images, [kind] if kind else self._images.kinds()))
         return iter(sorted(images, key=attrgetter("oid")))
 
-    def scan(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
-        """The ids and the data of a kind, unsorted and so much faster than `images`. They must not change."""
-        return self._images.rows(kind)
-
     def snapshot(self) -> ImageSnapshot:
         """Return all images as they are now. This is fast even for millions of them."""
         return self._images.snapshot()

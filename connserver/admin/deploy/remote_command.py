@@ -13,12 +13,12 @@ from connserver.admin.deploy.survey import Survey, survey
 from connserver.errors import ClusterError
 
 
-def ask_server(server: Server, cluster: str, words: Sequence[str], found: Survey | None = None) -> Any:
+def ask_server(server: Server, cluster: str, words: Sequence[str]) -> Any:
     """Run `cs-cluster WORDS --json` for a deployed game, and return its result. Raises ClusterError.
 
-    The command's errors go to this process's standard error. `found` saves a survey of the server.
+    The command's errors go to this process's standard error.
     """
-    command = server_command(server, cluster, [*words, "--json"], found)
+    command = server_command(server, cluster, [*words, "--json"])
     lines: list[str] = []
     if server.run(command, lines.append):
         with suppress(ValueError):
@@ -26,11 +26,9 @@ def ask_server(server: Server, cluster: str, words: Sequence[str], found: Survey
     raise ClusterError(f"`cs-cluster {words[0]}` has failed on {server.destination}; see its message above")
 
 
-def server_command(
-    server: Server, cluster: str, words: Sequence[str], found: Survey | None = None
-) -> list[str]:
+def server_command(server: Server, cluster: str, words: Sequence[str]) -> list[str]:
     """Return the command line that runs `cs-cluster WORDS` for a deployed game. Raises ClusterError."""
-    python = service_python(server, cluster, found or survey(server, cluster))
+    python = service_python(server, cluster, survey(server, cluster))
     return [python, "-P", "-m", "connserver.cli", "--cluster", settings_path(cluster), *words]
 
 

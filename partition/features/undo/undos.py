@@ -49,7 +49,6 @@ class Undos:
         self._two_phase_undos = TwoPhaseUndos(core, zones)
         self._first_partition = core.first_partition
         self._objects = core.objects
-        self._router = core.router
         self._outcomes = core.outcomes
         core.router.handle(Undone, self._on_undone)
 

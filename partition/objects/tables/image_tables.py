@@ -17,7 +17,7 @@ from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from heapq import nsmallest
-from itertools import chain, tee
+from itertools import chain
 from math import ceil
 
 from msgspec.structs import replace
@@ -417,11 +417,6 @@ class ImageTables:
     def ids(self, kinds: Iterable[str]) -> list[int]:
         """Return the ids of all objects of these kinds, in any order."""
         return list(chain.from_iterable(self._rows_of(kinds)))
-
-    def rows(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
-        """Like `images`, but return only the ids and the data."""
-        oids, rows = tee(self._rows_of([kind]))
-        return chain.from_iterable(oids), chain.from_iterable(map(dict.values, rows))
 
     def table(self, kind: str, schema: int, partition: int) -> Mapping[int, bytes]:
         """Return the data of a table's objects by id, which is valid until the next change."""

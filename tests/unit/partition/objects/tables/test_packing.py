@@ -102,7 +102,6 @@ def test_a_store_behaves_like_a_dictionary(seed: int, monkeypatch: pytest.Monkey
                 later = [pet for pet in all_pets if pet.oid > target]
                 assert store.page("pet", target, 4) == later[:4]
                 assert [pet for batch in store.batches("pet", target) for pet in batch] == later
-                assert dict(zip(*store.scan("pet"), strict=True)) == {pet.oid: pet.data for pet in all_pets}
             case 8 if seed % 3 == 0:
                 assert set(store.index(PET).partitions("colour", colour)) == {at >> 48 for at in matches}
             case 9:
