@@ -89,8 +89,7 @@ def count_kinds(admin: Admin) -> KindCounts:
     for group in admin.groups:
         with suppress(ClusterError):
             counts.update(admin.call(GetWorkerUsage(group=group)).kinds)
-            if details := admin.call(ListKinds(group=group)).details:
-                states.update(details.states)
+            states.update(admin.call(ListKinds(group=group)).details.states)
     return KindCounts([KindCount(kind, count) for kind, count in sorted(counts.items())], sorted(states))
 
 
@@ -110,7 +109,7 @@ def stored_kind(admin: Admin, oid: str) -> str:
     """Return the kind of an object. A user may have been stored before users got their current kind."""
     stored = get_object(admin, oid)
     details = admin.call(ListKinds(group=admin.groups.of(parse_oid(stored.oid)))).details
-    return details.user if details and stored.kind == "user" else stored.kind
+    return details.user if stored.kind == "user" else stored.kind
 
 
 @operation("object.transients", VIEWER, Effect.READS)

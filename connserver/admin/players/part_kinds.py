@@ -32,11 +32,8 @@ class PartKinds:
 
 def read_part_kinds(admin: Admin, group: int = 0) -> PartKinds:
     """Recognize the kinds by suffix and fields, because a game chooses the names of its parts."""
-    declared = admin.call(ListKinds(group=group))
-    details = declared.details
-    fields = (
-        details.declared if details else {name: [*kind.defaults] for name, kind in declared.kinds.items()}
-    )
+    details = admin.call(ListKinds(group=group)).details
+    fields = details.declared
 
     def select(suffix: str, *required: str) -> list[str]:
         return sorted(
@@ -44,7 +41,7 @@ def read_part_kinds(admin: Admin, group: int = 0) -> PartKinds:
         )
 
     return PartKinds(
-        user=details.user if details else "",
+        user=details.user,
         account_names=select(ACCOUNT_NAME_KIND, "player", "proof"),
         account_records=select("record", "identities", "browsers"),
         cards=select("card", "name", "login_name", "login_picture"),

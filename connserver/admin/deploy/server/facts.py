@@ -18,7 +18,7 @@ from connserver.admin.deploy.server.convergence import is_served, plugin_changes
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.host import service
 from connserver.admin.host.changed_defaults import check_changed_defaults
-from connserver.admin.host.checks.retired_levels import no_way_back
+from connserver.admin.host.checks.retired_levels import host_level, no_way_back
 from connserver.admin.host.database import existing_database, is_archive_elsewhere, is_running
 from connserver.admin.host.libraries import declaring_folders
 from connserver.admin.host.rolling import try_status
@@ -30,7 +30,7 @@ from connserver.admin.plugins.rehearsal import Rehearsal, passes_probe, run_rehe
 from connserver.admin.plugins.rollout import roll_out
 from connserver.admin.polling import until
 from connserver.admin.restore.journal import refuse_during_restore
-from connserver.cluster.feature_levels import KNOWN, OLDEST, refuse_retired_level, stored_feature_level
+from connserver.cluster.feature_levels import KNOWN, OLDEST, refuse_retired_level
 from connserver.cluster.findings import merged
 from connserver.config import ClusterConfig, Locations, is_one_machine, load_cluster
 from connserver.config.differences import differences
@@ -58,8 +58,7 @@ def is_service_running(game: GameDirectory) -> bool:
 
 def feature_level(config: ClusterConfig) -> int:
     """The level of this machine's nodes."""
-    folder = config.local.state_dir / config.cluster.name
-    return stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN
+    return host_level(config) or KNOWN
 
 
 def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:

@@ -114,6 +114,6 @@ def test_a_copy_does_not_write_to_the_remote(config):
 
 @pytest.mark.parametrize("level", [OLDEST - 1, KNOWN - 1])
 def test_deploy_omits_advice_about_the_upgrade_that_it_finishes(config, monkeypatch, level):
-    monkeypatch.setattr(stored_state, "stored_feature_level", lambda folders: level)
+    monkeypatch.setattr(stored_state, "host_level", lambda config: level)
     for line in (stored_state.unfinished_upgrade(config), next_step({}, level), next_step({"n2": ""}, level)):
         assert any(text in line for text in UPGRADE_ADVICE)
