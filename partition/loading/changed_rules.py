@@ -13,10 +13,12 @@ import ast
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.findings import Finding
 from connserver.errors import PluginLoadError
 from connserver.plugin.context import Context
 from connserver.plugin.migrations import DeclaredMigration, builtin_of
@@ -40,6 +42,8 @@ Findings: TypeAlias = Iterator[tuple[SourceLine, str]]
 
 ACCEPT: Final = "Plugin(…, edition=2027), or in the plugin.toml of a C++ plugin"
 """How a plugin selects the safe rules in releases 0.8.0 and 0.9.0."""
+ASK_FIRST: Final = "let it ask the player and repeat the call with switch: true"
+SCRIPT_SUFFIXES: Final = (".html", ".js", ".mjs")
 
 _is_named_like_ctx = re.compile(r"_*(c|ctx|context)?\Z").match
 
@@ -81,14 +85,33 @@ def needed_edits(plugin: Plugin, table: PluginTable, level: int) -> list[str]:
 
 def client_notes(table: PluginTable, levels: Mapping[str, int]) -> Iterator[str]:
     """Yield what changes for a game's clients. No edit of a plugin answers these, so they stop nothing."""
-    earlier = (each for each in table.registries if levels.get(each.name, KNOWN) < FeatureLevel.SAFE_RULES)
-    for name in sorted(name for plugin in earlier for name in plugin.accounts):
+    for name in _earlier_accounts(table, levels):
         yield (
-            f"{name}.enter, {name}.finish_reset and {name}.connect will refuse a guest who has played with "
-            "`has_progress`. If your client has a sign-in, let it ask the player and repeat the call with "
-            "switch: true, and ship it first."
+            f"{name}.enter, {name}.finish_reset and {name}.connect will refuse most guests with "
+            f"`has_progress`. If your client has a sign-in, {ASK_FIRST}, and ship it first."
         )
         yield f"{name}.export will omit the fields that the player cannot see. Return them from on_export."
+
+
+def broken_sign_ins(table: PluginTable, levels: Mapping[str, int], web: Path) -> Iterator[Finding]:
+    """Yield a harm if the web files sign players in, and none of them knows the refusal `has_progress`."""
+    files = (file for file in sorted(web.rglob("*")) if file.suffix in SCRIPT_SUFFIXES and file.is_file())
+    scripts = {file.relative_to(web.parent): file.read_bytes() for file in files}
+    if any(b"has_progress" in script for script in scripts.values()):
+        return
+    for name in _earlier_accounts(table, levels):
+        for file, script in scripts.items():
+            if f"{name}.enter".encode() in script:
+                text = (
+                    f"{file} does not handle `has_progress`, so most players could no longer sign in on "
+                    f"another device. After that refusal of {name}.enter, {ASK_FIRST}."
+                )
+                yield Finding("client", "harm", text)
+
+
+def _earlier_accounts(table: PluginTable, levels: Mapping[str, int]) -> list[str]:
+    earlier = (each for each in table.registries if levels.get(each.name, KNOWN) < FeatureLevel.SAFE_RULES)
+    return sorted(name for plugin in earlier for name in plugin.accounts)
 
 
 def refuse_reread_values(former: Plugin, repaired: Plugin, table: PluginTable) -> None:

@@ -22,7 +22,7 @@ from connserver.plugin.package import pack
 from connserver.system import IMPORT_TIME_FACTOR
 from partition.archive.sql import Snapshot
 from partition.declared.plugin_table import PluginTable
-from partition.loading.changed_rules import client_notes
+from partition.loading.changed_rules import broken_sign_ins, client_notes
 from partition.objects.store import Store
 from partition.objects.tables.bulk_load import BulkLoad
 from partition.versions.compatibility.declarations import Declarations, declarations_of
@@ -124,6 +124,8 @@ class Rehearser:
         if running is not None:
             self.findings.has_login_handler |= running.login is not None
             self.findings.notes = list(client_notes(running, stored.chosen_levels))
+            if self._is_upgrade and (web := self._config.gateway.files):
+                self.findings.of_data += broken_sign_ins(running, stored.chosen_levels, web)
         try:
             if running is not None and self._is_upgrade:
                 # The code is the same, so any difference comes from this release or its libraries.

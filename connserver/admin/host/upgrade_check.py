@@ -46,8 +46,8 @@ def check_running_plugins(
         raise ClusterError("\n".join([f"{heading}, so nothing was changed:", *refusals, remedy]))
     risks = Risks(merged(findings.of_data))
     if risks.missing_flags():
-        heading = f"version {release()} would read some game data differently"
-        remedy = "Reload corrected plugins and upgrade again, or accept that with --allow-harm"
+        heading = f"version {release()} would read some game data differently, or break a client"
+        remedy = "Correct that and upgrade again, or accept it with --allow-harm"
         raise ClusterError(
             "\n".join([f"{heading}, so nothing was changed:", *risks.describe_losses(), remedy])
         )

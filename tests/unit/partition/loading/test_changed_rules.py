@@ -14,7 +14,7 @@ from connserver.cluster.feature_levels import KNOWN, OLDEST, FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
 from partition.loading.assembly import assemble
-from partition.loading.changed_rules import client_notes
+from partition.loading.changed_rules import broken_sign_ins, client_notes
 from partition.loading.loader import load_plugin
 from tests.support.plugin_folders import plugin_folder
 
@@ -301,3 +301,17 @@ def test_what_changes_for_the_clients_of_accounts_is_noted(tmp_path):
     sign_in, export = client_notes(table, {"game": OLDEST})
     assert "has_progress" in sign_in and "account.export" in export
     assert not list(client_notes(table, {"game": KNOWN}))
+
+
+def test_a_page_whose_sign_in_would_fail_stops_the_upgrade(tmp_path):
+    table = assemble([load_plugin(write(tmp_path, 'Accounts(plugin, "account")'))])
+    web = tmp_path / "web"
+    web.mkdir()
+    (web / "guests.js").write_text('me.call("account.show");')
+    assert not list(broken_sign_ins(table, {"game": OLDEST}, web))
+    (web / "game.js").write_text('me.signIn("account.enter", fields);')
+    [finding] = broken_sign_ins(table, {"game": OLDEST}, web)
+    assert finding.severity == "harm" and "game.js does not handle" in finding.text
+    assert not list(broken_sign_ins(table, {"game": KNOWN}, web))
+    (web / "errors.js").write_text('if (error.code === "has_progress") ask();')
+    assert not list(broken_sign_ins(table, {"game": OLDEST}, web))

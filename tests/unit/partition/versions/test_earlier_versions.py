@@ -233,3 +233,11 @@ def test_a_restore_does_not_replace_code_that_lacks_a_library(tmp_path, monkeypa
     shutil.rmtree(library)
     group.edit(PET)
     assert "No module named 'dropped_dice'" in group.try_start().refusal
+
+
+def test_the_rehearsal_of_an_upgrade_reads_the_web_files(tmp_path):
+    group = Group(tmp_path, PET + '\nfrom connserver.parts import Accounts\nAccounts(plugin, "account")\n')
+    (tmp_path / "game.js").write_text('me.signIn("account.enter", fields);')
+    assert not group.rehearse().of_data
+    group.config = group.config.with_setting("gateway.files", tmp_path)
+    assert [each.code for each in group.rehearse().of_data] == ["client"]
