@@ -17,14 +17,19 @@ from connserver.admin.deploy.cluster_settings import settings_digest, with_one_n
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, Provenance, digest_of
 from connserver.admin.deploy.provenance import provenance_of
+from connserver.admin.deploy.server.convergence import plugin_changes
 from connserver.admin.deploy.survey import Survey
 from connserver.admin.deploy.wheel import installed_files
 from connserver.admin.host.checks.ports import listening_ports
 from connserver.admin.host.checks.production_settings import setting_faults
+from connserver.admin.plugins.folders import plugin_name
+from connserver.cluster.plugin_changes import describe_version
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.groups import groups_without_setting
 from connserver.config.load import SECRET_FILE
+from connserver.config.plugin_manifest import read_manifest
 from connserver.errors import ClusterError
+from connserver.plugin.package import folder_digest
 from connserver.runtime.web_files.problems import files_note
 from connserver.util.quantities import counted, megabytes
 from connserver.util.text_file import decode_text
@@ -296,6 +301,7 @@ def describe_plan(plan: Plan) -> Iterator[str]:
             data = ", as a new game without data"
         yield f"Install and start the service connserver-{plan.config.cluster.name}{data}."
     else:
+        yield from _describe_plugins(plan)
         yield "Work out the order of the update, and show it."
     if plan.changes_environment and not is_first:
         yield "Take a backup, and restart. With fewer than three machines, players wait for a few seconds."
@@ -307,6 +313,29 @@ def describe_plan(plan: Plan) -> Iterator[str]:
         yield f"Use one node on this server, not the machines in the [[nodes]] of {plan.config.file.name}."
     if plan.changes_settings:
         yield from _describe_settings(plan.config)
+
+
+def _describe_plugins(plan: Plan) -> Iterator[str]:
+    """Compare with what runs, which after a rollback is not what the server's files contain."""
+    listing = plan.server.cluster.plugins
+    if listing is None or listing.more or not listing.plugins:
+        for plugin in plan.config.plugins:
+            yield f"Load your version of the plugin {plugin_name(plugin.path)}, unless the game has it."
+        return
+    for change in plugin_changes(plan.config, Path(plan.home, GAME), listing.plugins, range(plan.groups)):
+        if change.action in ("attach", "detach"):
+            yield f"{change.action.capitalize()} the plugin {change.name}."
+            continue
+        manifest = read_manifest(change.folder, built=False)
+        if manifest.language == "c++":
+            yield f"Compile the plugin {change.name}, and switch to the result if it differs from what runs."
+            continue
+        rows = (row for row in listing.plugins if row.name == change.name and row.group in change.groups)
+        old = " and ".join(sorted({describe_version(row.version, row.digest) for row in rows}))
+        new = describe_version(manifest.version, folder_digest(change.folder))
+        yield f"Switch the plugin {change.name} from {old} to {new}."
+        if change.action == "rollback":
+            yield f"Note: {new} has run before. If it was rolled back, this needs --allow-harm."
 
 
 def _describe_secrets(plan: Plan) -> Iterator[str]:

@@ -16,6 +16,7 @@ import msgspec
 from connserver.admin.deploy.layout import GAME, HOME_PREFIX, SETTINGS, Record
 from connserver.admin.deploy.scripts import script
 from connserver.admin.deploy.ssh import Server
+from connserver.cluster.admin_api.plugins import ClusterPlugins
 from connserver.cluster.admin_api.status import Status
 from connserver.cluster.states import GONE
 from connserver.config import ClusterConfig, NodeConfig, is_one_machine
@@ -37,7 +38,7 @@ class ClusterView:
     * `id`, `groups`: from its stored placement.
     * `settings`, `nodes`: its newest settings, and the names and addresses that they list.
     * `node`: its own, or None if it was removed.
-    * `status`: None unless its node answers. `is_stopped`: its service is known not to run.
+    * `status`, `plugins`: None unless its node answers. `is_stopped`: its service is known not to run.
     """
 
     id: str = ""
@@ -46,6 +47,7 @@ class ClusterView:
     nodes: tuple[NodeConfig, ...] = ()
     node: NodeConfig | None = None
     status: Status | None = None
+    plugins: ClusterPlugins | None = None
     is_stopped: bool = False
 
     @property
@@ -144,7 +146,9 @@ def _cluster_view(fields: defaultdict[str, str]) -> ClusterView:
     ]
     view = max(views, key=lambda each: (each.settings.number, each.node is not None), default=ClusterView())
     with suppress(ValueError):
-        view = replace(view, status=convert(json.loads(fields["status"]), Status))
+        answer = json.loads(fields["status"])
+        view = replace(view, status=convert(answer, Status))
+        view = replace(view, plugins=convert(answer, ClusterPlugins))
     return replace(view, is_stopped=fields["status"] == "stopped")
 
 

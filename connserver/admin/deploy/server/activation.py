@@ -16,6 +16,7 @@ from connserver.admin.deploy.server.former_libraries import remember_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.outcome import report_outcome
 from connserver.admin.deploy.server.restoring import load_backup
+from connserver.admin.deploy.server.reversals import find_reversals, read_sources
 from connserver.admin.deploy.server.steps import ThisMachine, service_of, start_service
 from connserver.admin.deploy.update import carry_out
 from connserver.admin.host.service import ACCOUNT
@@ -69,7 +70,12 @@ def _install(game: GameDirectory, new: Commands) -> None:
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
-    converge_plugins(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
+    allow_harm = game.manifest.allow_harm
+    config = load_cluster(game.path / SETTINGS)
+    kept = {} if allow_harm else find_reversals(config, read_sources(game.path), was_complete=False).kept
+    for name in kept:
+        print(f"Keeping the plugin {name} of the game data, because your version of it was rolled back")
+    converge_plugins(new, allow_deletion=game.manifest.allow_deletion, allow_harm=allow_harm, kept=kept)
     converge_web_files(new)
 
 

@@ -6,7 +6,7 @@ interrupted deployment, and undo a failed one once its files are restored.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -56,12 +56,21 @@ def read_plugins(config: ClusterConfig) -> tuple[Sequence[GroupPlugin | WorkerPl
 
 
 def plugin_changes(
-    config: ClusterConfig, game: Path, running: Sequence[GroupPlugin | WorkerPlugin], groups: Sequence[int]
+    config: ClusterConfig,
+    game: Path,
+    running: Sequence[GroupPlugin | WorkerPlugin],
+    groups: Sequence[int],
+    kept: Mapping[str, set[str]] = frozendict(),
 ) -> list[PendingChange]:
-    """Return what leads to the plugins of `config`. Others stay, unless they came from `game`."""
+    """Return what leads to the plugins of `config`. Others stay, unless they came from `game`.
+
+    `kept` has the digests that should run in place of a plugin's folder.
+    """
     wanted = {plugin_name(plugin.path): plugin for plugin in config.plugins}
     deployed = [
-        row.name for row in running if row.name in wanted or Path(row.folder).is_relative_to(game.resolve())
+        row.name
+        for row in running
+        if row.name in wanted or Path(row.folder or "/").resolve().is_relative_to(game.resolve())
     ]
     changes = []
     for name in reversed(dict.fromkeys(deployed)):  # a plugin can need one that was attached before it
@@ -69,25 +78,30 @@ def plugin_changes(
         obsolete = [group for group in attached if name not in wanted or not wanted[name].in_group(group)]
         changes.append(PendingChange("detach", name, game, obsolete))
     for name, plugin in wanted.items():
-        digest = folder_digest(plugin.path)
+        digests = kept.get(name) or {folder_digest(plugin.path)}
         needed = [*filter(plugin.in_group, groups)]
         rows = {row.group: row for row in running if row.name == name}
-        outdated = [group for group in needed if group in rows and rows[group].digest != digest]
+        outdated = [group for group in needed if group in rows and rows[group].digest not in digests]
         # Unlike a reload, a rollback works while workers crash.
-        is_previous = all(rows[group].previous_digest == digest for group in outdated)
+        is_previous = all(rows[group].previous_digest in digests for group in outdated)
         changes.append(PendingChange("rollback" if is_previous else "reload", name, plugin.path, outdated))
         changes.append(PendingChange("attach", name, plugin.path, sorted({*needed} - rows.keys())))
     return [change for change in changes if change.groups]
 
 
 def converge_plugins(
-    commands: Commands, *, allow_deletion: bool, allow_harm: bool, only_detach: bool = False
+    commands: Commands,
+    *,
+    allow_deletion: bool,
+    allow_harm: bool,
+    only_detach: bool = False,
+    kept: Mapping[str, set[str]] = frozendict(),
 ) -> None:
-    """Raises ClusterError."""
+    """See `plugin_changes`. Raises ClusterError."""
     config = load_cluster(commands.directory / SETTINGS)
     consent = [flag for flag, is_given in ((YES, allow_deletion), (ALLOW_HARM, allow_harm)) if is_given]
     running, groups = read_plugins(config)
-    for action, name, folder, selected in plugin_changes(config, commands.directory, running, groups):
+    for action, name, folder, selected in plugin_changes(config, commands.directory, running, groups, kept):
         verb, *arguments = {
             "detach": ["Detaching", name],
             "rollback": ["Reloading", name, *consent],
@@ -102,7 +116,7 @@ def converge_plugins(
             option = f"--groups={'all' if selected == groups else ','.join(map(str, selected))}"
             commands.run("plugin", action, *arguments, option)
             # While a change is open, a rollback takes back only that change.
-            if action == "rollback" and _lacks_code(config, name, folder, selected):
+            if action == "rollback" and name not in kept and _lacks_code(config, name, folder, selected):
                 commands.run("plugin", "reload", name, folder, *consent, option)
 
 

@@ -144,7 +144,7 @@ def _with_findings(
                 "them in this version too"
             )
         raise ClusterError(refusal.replace(f"{game.staged}/", ""))
-    _require_consent(game, Risks(merged(findings.of_data)))
+    require_flags(game, Risks(merged(findings.of_data)))
     for note in findings.notes:
         print(f"Note: {note}")
     if findings.start_refusal and not is_live:
@@ -176,10 +176,11 @@ def _check_in_workers(game: GameDirectory, config: ClusterConfig) -> None:
                     folder=str(each.folder),
                     allow_harm=game.manifest.allow_harm,
                 )
-                _require_consent(game, Risks(roll_out(admin, change, each.groups, dry_run=True).findings))
+                require_flags(game, Risks(roll_out(admin, change, each.groups, dry_run=True).findings))
 
 
-def _require_consent(game: GameDirectory, risks: Risks) -> None:
+def require_flags(game: GameDirectory, risks: Risks) -> None:
+    """Raise ClusterError unless the deployment has the flags that accept these risks."""
     if flags := risks.missing_flags(yes=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm):
         options = " ".join(flags).replace(YES, "--allow-deletion")
         raise ClusterError("\n".join([*risks.describe_losses(), f"To accept that, deploy with {options}"]))

@@ -45,10 +45,14 @@ from connserver.admin.host.checks.production_settings import setting_advice
 from connserver.admin.operations import ignore
 from connserver.admin.restore.fetched import Fetched
 from connserver.admin.restore.source import Selection
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
+from connserver.plugin.package import folder_digest
 from connserver.plugin.requirements import applies
 from tests.support.deployment import plan_deployment
+from tests.support.status import cluster_status
 
 SETTINGS = """\
 [cluster]
@@ -109,6 +113,29 @@ def plan(tmp_path, monkeypatch):
         return plan_deployment(config, SurveyedServer(**fields), None, force=False, show=ignore)
 
     return plan
+
+
+@pytest.mark.parametrize(
+    ("name", "is_current", "expected"),
+    [
+        ("vale", True, []),
+        ("vale", False, ["Switch the plugin vale from 0"]),
+        ("dale", False, ["Detach the plugin dale.", "Attach the plugin vale."]),
+    ],
+)
+def test_the_plan_compares_plugins_with_those_that_run(plan, tmp_path, name, is_current, expected):
+    digest = folder_digest(write(tmp_path, GAME) / "plugin") if is_current else "earlier"
+    row = WorkerPlugin(
+        name, "0", digest, "attached", "", "", "/opt/connserver-vale/game/plugin", "n1", 0, True
+    )
+    status = to_document(cluster_status()) | to_document(ClusterPlugins([row], more=False))
+    planned = plan(
+        {"cluster.toml": SETTINGS.replace("[gateway]", "partition_groups = 1\n[gateway]")},
+        command="python up /opt/connserver-vale/game/cluster.toml --service",
+        status=msgspec.json.encode(status).decode(),
+    )
+    steps = [step.partition(" (")[0] for step in describe_plan(planned) if "the plugin" in step]
+    assert steps == expected
 
 
 def test_only_what_the_server_needs_is_sent_and_secrets_are_set_apart(tmp_path):

@@ -45,6 +45,7 @@ class Server:
             monkeypatch.setattr(steps, name, Mock(return_value={}))
         monkeypatch.setattr(steps, "load_for_other_host", lambda _: self.config)
         monkeypatch.setattr(steps, "mark_deployment", Mock(return_value="3fa81c0"))
+        monkeypatch.setattr(steps, "find_reversals", Mock(return_value=steps.Reversals()))
         monkeypatch.setattr(steps, "has_certificate", lambda _: False)
         monkeypatch.setattr(steps, "read_plugins", lambda _: ([], []))
         monkeypatch.setattr(steps, "service_of", lambda _: self.unit)
