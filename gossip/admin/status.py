@@ -266,6 +266,7 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         waits=convert(waits, list[WaitStatus], from_attributes=True),
         busy_percent=serving_worker.busy_percent if serving_worker else None,
         players_online=serving_worker.players_online if serving_worker else None,
+        is_closed=serving_worker is not None and serving_worker.is_closed,
         era=entry.era,
         grant=entry.grant,
         endpoint=entry.endpoint,

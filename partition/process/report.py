@@ -141,6 +141,7 @@ def _with_primary(current: WorkerReport, active: ActivePrimary, *, is_refilling:
         is_busy=workload.utilization.is_busy,
         hot_spot=workload.hot_spot,
         players_online=len(group.sessions.online),
+        is_closed=group.core.stops.is_closed,
     )
 
 

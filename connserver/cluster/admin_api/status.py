@@ -186,6 +186,8 @@ class GroupStatus(GroupSummary, kw_only=True):
     """The nodes that have a checkpoint of it."""
     needs_recovery: bool = fallback(False)
     """Whether a replica asks for `cs-cluster recover`."""
+    is_closed: bool = fallback(False)
+    """Whether its gate is closed for maintenance."""
 
 
 class StorageSummary(AdminRecord):

@@ -176,6 +176,7 @@ class WorkerRecord(Row):
     * `plugin_changes`: the records in a primary's plugin set.
     * `player_limit`: the game's limit. With one, a primary counts its `players` and `waiting_logins`.
     * `players_online`: a primary's players who have a connected session.
+    * `is_closed`: whether a primary's gate is closed for maintenance.
     """
 
     group: Number
@@ -214,6 +215,7 @@ class WorkerRecord(Row):
     players: Number = 0
     waiting_logins: Number = 0
     players_online: Number | None = None
+    is_closed: bool = False
 
 
 class AlertRecord(Row):

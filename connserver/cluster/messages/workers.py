@@ -133,6 +133,7 @@ class WorkerReport(Row, tag=32):
     players: Number = 0
     waiting_logins: Number = 0
     players_online: Number | None = None
+    is_closed: bool = False
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

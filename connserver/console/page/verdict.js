@@ -38,5 +38,8 @@ export const verdict = ({ status, problem }) => {
     const title = moving.length === 1 ? `Group ${moving[0]} is moving` : `${moving.length} groups are moving`;
     return { tone: "wait", label: "Please wait", title, text: "Requests are held until another node takes over.", others };
   }
+  if (status.groups.some((group) => group.is_closed)) {
+    return { tone: "wait", label: "Maintenance", title: "The game is closed", text: inventory(status), others };
+  }
   return { tone: "good", label: "", title: "Cluster is healthy", text: inventory(status), others };
 };

@@ -59,6 +59,9 @@ test("the first page says whether all is well", () => {
   assert.equal(verdict(INITIAL_STATE).tone, "wait");
   assert.equal(verdict(after(status(["n1"]))).title, "Cluster is healthy");
   assert.equal(verdict(after(status([""]))).title, "Group 0 is moving");
+  const closed = status(["n1"]);
+  closed.groups[0].is_closed = true;
+  assert.equal(verdict(after(closed)).title, "The game is closed");
   const alerts = [
     { severity: "critical", text: "Node n3 is down. Its process `g-n3` exited: look at its log.", about: "node:n3" },
     { severity: "warning", text: "PostgreSQL is slow.", about: "storage" },

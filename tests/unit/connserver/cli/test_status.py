@@ -57,6 +57,11 @@ def test_the_players_of_all_groups_are_added_up(print_status: PrintStatus) -> No
     assert not any("online" in line for line in print_status(groups=groups[2:]))
 
 
+def test_maintenance_is_shown(print_status: PrintStatus) -> None:
+    assert "the game is closed for maintenance" in print_status(groups=[group_status(0, is_closed=True)])
+    assert "the game is closed for maintenance" not in print_status(groups=[group_status(0)])
+
+
 def test_a_group_without_replicas_has_a_row(print_status: PrintStatus) -> None:
     assert print_status(groups=[group_status(2, [])])[-1] == "2|0–65535|ready|0|none yet|7|6"
 

@@ -8,6 +8,7 @@ from connserver import Plugin
 from connserver.cluster.admin_api.players import Erasure
 from connserver.cluster.admin_api.status import describe_operation
 from connserver.testing import TestWorld
+from partition.kernel.stops import Maintenance
 from partition.process.report import erasure_steps, report
 
 
@@ -22,6 +23,9 @@ def test_a_primary_counts_players_rather_than_sessions() -> None:
     state.backup.archived = state.archiver.status().archived_op = 0
     assert report(0, [], state, active).players_online == 2
     assert report(0, [], state, None).players_online is None
+    assert not report(0, [], state, active).is_closed
+    active.primary.group.stops.maintenance = Maintenance(since=0, return_s=10)
+    assert report(0, [], state, active).is_closed
 
 
 def test_erasures_are_reported_by_their_earliest_phase_and_without_names() -> None:
