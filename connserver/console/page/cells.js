@@ -32,8 +32,8 @@ export const notices = new Cell([]);
 
 export const dismiss = (notice) => notices.set(notices.value.filter((other) => other !== notice));
 
-/** Shows a notice. One with a `link`, which is [text, URL] for a next step, stays until the operator closes it. Any
- * other gives way to the next notice, and disappears after a while unless it is an error. */
+/** Shows a notice. One with a `link`, which is [text, URL] for a next step, stays until the operator closes it or
+ * goes to another page. Any other gives way to the next notice, and disappears after a while unless it is an error. */
 export const notify = (text, { tone = "good", link = null } = {}) => {
   const notice = { text, tone, link };
   notices.set([...notices.value.filter((other) => other.link), notice]);
@@ -43,7 +43,11 @@ export const notify = (text, { tone = "good", link = null } = {}) => {
 /** Keeps `address` in sync with the browser's URL. */
 export const watchAddress = () => {
   const update = () => address.set(read(location.hash));
-  addEventListener("hashchange", update);
+  addEventListener("hashchange", () => {
+    // The delay keeps a notice readable if its action has led here, or if a click was a mistake.
+    for (const notice of notices.value.filter((each) => each.link)) setTimeout(dismiss, NOTICE_MS, notice);
+    update();
+  });
   update();
 };
 

@@ -90,7 +90,7 @@ const ResetPassword = ({ user, account }) => {
     fields: account ? [identities] : [name, identities],
     read: (typed) => ({ account_name: typed.account_name?.trim() ?? "", keep_identities: typed.identities === "keep" }),
   };
-  // A notice with a link stays until it is closed, which leaves time to copy the password.
+  // A notice with a link stays for as long as this page, which leaves time to copy the password.
   const done = (reset) => [
     `Account name \`${reset.account}\`, password \`${reset.password}\`. It is shown only once, and must be used within seven days.`,
     ["Show player", to(["players", user])],

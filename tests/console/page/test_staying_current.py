@@ -196,6 +196,8 @@ def test_a_one_time_password_outlasts_the_next_notice(tab: Tab) -> None:
         tab.press(name)
     tab.sees("no longer muted")
     tab.sees("x7Kq")
+    go(tab, "#/backups")
+    tab.until("!document.querySelector('.notice')")
 
 
 def test_an_operator_is_not_linked_like_a_player(tab: Tab, console: CannedConsole) -> None:
