@@ -15,6 +15,7 @@ from partition.messages.ledger_operations import (
     EntryStatus,
     NoteFailure,
     NoteStep,
+    NoteUndo,
     PlaceEntry,
     ReplayEnded,
 )
@@ -106,7 +107,8 @@ Known: TypeAlias = (
     | RoomHook | ObjectDeleted | BacklogFull | SearchPartitions | Matches | CursorKeyWanted | CursorKey
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
-    | PlaceEntry | NoteStep | NoteFailure | CreateUser | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
+    | PlaceEntry | NoteStep | NoteFailure | NoteUndo
+    | CreateUser | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
     | SlotReport | SlotGrant | PassSlot
     | RemoveUser | StartRoom | SendAfterJoins | RepeatJoinReply | Detour
     | AnnounceEra | CheckViewer

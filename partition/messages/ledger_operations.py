@@ -25,7 +25,7 @@ class NoteStep(Operation, tag="ledger.step"):
     """Tells the entry in a slot that the step at `path` has committed.
 
     With `is_waived`, the step was not compared, and replaces all that the first run did from there on.
-    `erased` has the users among its deliveries who are being erased.
+    `erased` has the users among its deliveries who are being erased. For `action`, see `Caller`.
     """
 
     slot: tuple[int, int]
@@ -33,6 +33,7 @@ class NoteStep(Operation, tag="ledger.step"):
     deliveries: tuple[Delivery, ...]
     is_waived: bool = False
     erased: tuple[int, ...] = ()
+    action: bytes = b""
 
 
 class NoteFailure(Operation, tag="ledger.failure"):
@@ -40,6 +41,14 @@ class NoteFailure(Operation, tag="ledger.failure"):
 
     step: OwedStep
     outcome: Literal["parked", "abandoned"]
+
+
+class NoteUndo(Operation, tag="ledger.undo"):
+    """Tells the group of `first` that an undo has reversed some actions, and has `reinstated` others."""
+
+    first: int
+    undone: frozenset[bytes]
+    reinstated: frozenset[bytes]
 
 
 class ApplyEntry(Operation, tag="ledger.apply"):

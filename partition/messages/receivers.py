@@ -17,6 +17,7 @@ from partition.messages.ledger_operations import (
     EntryStatus,
     NoteFailure,
     NoteStep,
+    NoteUndo,
     PlaceEntry,
     ReplayEnded,
 )
@@ -91,7 +92,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.reversals[operation.at].oid
         case op.UndoTransaction():
             return operation.parts[operation.at].to.stored_id
-        case op.EraseEvents() | PlaceEntry():
+        case op.EraseEvents() | PlaceEntry() | NoteUndo():
             return operation.first
         case NoteStep():
             return operation.slot[0]

@@ -8,7 +8,7 @@ system object in the partition of the object that it concerns. Backups contain e
 | `entries` | The stored form |
 | `ledger` | Finds, stores and expires a group's entries, and lists the failed ones as parked work |
 | `recording`, `blanking` | Add entries; remove what they say about deleted objects and erased players |
-| `reviewing`, `steps` | See each step of a payment before it commits; store what it has delivered |
+| `reviewing`, `steps` | See each step of a payment before it commits; store its deliveries and undos |
 | `deliveries`, `comparing` | Find what a step changes, and whether that repeats its first run |
 | `contents` | Tells a resent webhook from another one with the same key |
 | `merging` | During a restore, adds the entries of later data to those of the backup |
@@ -24,4 +24,5 @@ Invariants:
 * A replayed step commits only if it delivers what its first run did, or an operator accepts the difference.
 * A payment's key is never deleted. Of the entries that one payment has had, all but one are `moved`.
 * An entry is never applied a second time unless a restore has removed its effects.
+* A restore that would reverse the undo of a payment lists that payment for an operator.
 """

@@ -147,7 +147,8 @@ def blanked(payment: Entry) -> Entry:
         payment = replace(payment, reference="")  # a store's ID leads to the buyer, and can be the receipt
     if payment.error is not None:
         # The former reason can quote the request.
-        payment = replace(payment, error=OTHER_CONTENT if payment.needs_decision else ERASED)
+        has_other_content = payment.error.code == OTHER_CONTENT.code
+        payment = replace(payment, error=OTHER_CONTENT if has_other_content else ERASED)
     return replace(without_request(payment), response=b"")
 
 

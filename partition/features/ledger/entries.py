@@ -57,6 +57,11 @@ STEP_OVERDUE: Final = (
     "a part of it has not been delivered again; unless that waits for a job, credit the rest by hand"
 )
 STEP_DISMISSED: Final = "a later step of its replay was given up"
+UNDONE: Final = "an operator has taken it back with an undo"
+UNDO_LOST: Final = f"{UNDONE}, but a restore has returned its goods; take them by hand, and then remove it"
+REINSTATEMENT_LOST: Final = (
+    "its undo was reverted, but a restore has removed its goods; credit them by hand, and then remove it"
+)
 UNCOMPARED: Final = "repeated without a full comparison, because there is no record of all its first run"
 
 
@@ -140,6 +145,13 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     * `owed`: the paths of the `steps` that have not been repeated yet.
     * `parked`: the paths of the steps that have failed in a replay, and wait for an operator.
     * `remainder`: what has become of the owed steps of an `applied` entry, or of a `dismissed` one.
+    * `actions`: the IDs under which the history has its latest steps.
+
+    What undos have decided about a payment:
+
+    * `is_undone`: its buyer should not have its goods.
+    * `decided_at`: the Unix time at which `is_undone` last changed.
+    * `contradicts_undo`: restored game data has the goods although it `is_undone`, or the other way round.
 
     For a webhook's `variant` and `variants`, see `partition.features.http.duplicates`. Its `fingerprint`
     and `checksum` take the place of its request.
@@ -176,6 +188,10 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     variants: tuple[bytes, ...] = field(name="J", default=())
     fingerprint: bytes = field(name="f", default=b"")
     checksum: bytes = field(name="F", default=b"")
+    actions: tuple[bytes, ...] = field(name="A", default=())
+    is_undone: bool = field(name="U", default=False)
+    decided_at: float = field(name="D", default=0.0)
+    contradicts_undo: bool = field(name="C", default=False)
 
     @property
     def linked_keys(self) -> tuple[int, ...]:
@@ -211,12 +227,16 @@ class Entry(Record, kw_only=True, omit_defaults=True):
 
     @property
     def is_settled_by_hand(self) -> bool:
-        """Whether an operator has removed it from the list after a restore. A resend would pay twice."""
+        """Whether an operator has undone it, or removed it from the list after a restore. No resend runs."""
+        if self.is_undone and self.state in OWED_STATES:
+            return True
         return self.state == "dismissed" and self.is_repeated and self.remainder == "dismissed"
 
     @property
     def needs_decision(self) -> bool:
-        """Whether it is listed because another request with its key has taken effect."""
+        """Whether it is listed because of an undo, or as another request with its key has taken effect."""
+        if self.contradicts_undo or (self.is_undone and self.state in OWED_STATES):
+            return True
         return self.error is not None and self.error.code == OTHER_CONTENT.code
 
     @property
@@ -248,8 +268,8 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     @property
     def is_listed(self) -> bool:
         """Whether it is in the list of parked work. A parked step has a row of its own there."""
-        is_overdue = self.state == "applied" and self.remainder == "overdue" and bool(self.owed)
-        return self.state == "failed" or is_overdue
+        is_overdue = self.remainder == "overdue" and bool(self.owed)
+        return self.state == "failed" or (self.state == "applied" and (is_overdue or self.contradicts_undo))
 
     @property
     def shown_state(self) -> EntryState:
@@ -267,6 +287,10 @@ class Entry(Record, kw_only=True, omit_defaults=True):
             return STEP_PARKED
         if self.error is not None:
             return self.error.reason
+        if self.contradicts_undo:
+            return UNDO_LOST if self.is_undone else REINSTATEMENT_LOST
+        if self.is_undone:
+            return UNDONE
         if self.state == "applied" and self.owed and self.remainder != "awaited":
             return STEP_OVERDUE if self.remainder == "overdue" else STEP_DISMISSED
         if self.waived:

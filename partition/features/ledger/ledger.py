@@ -133,6 +133,8 @@ class Ledger:
         entry = replace(entry, state="applied", error=None, is_unproven=False, has_begun=False)
         if entry.is_payment:
             entry = replace(entry, expires=self.now + DETAILS_RETENTION_S)
+        if entry.is_undone and not entry.contradicts_undo:  # an operator or the game has delivered it again
+            entry = replace(entry, is_undone=False, decided_at=self.now)
         self.put(oid, entry)
 
     def fail(self, oid: int, entry: Entry, error: Refusal) -> None:
@@ -204,7 +206,7 @@ class Ledger:
         details = entry.details()
         arguments = format_arguments(self._dispatcher.plugins, details.method, details.arguments)
         reason = shown.problem
-        if shown.delivered and (entry.is_repeated or entry.owed):
+        if shown.delivered and (entry.is_repeated or entry.owed or entry.contradicts_undo):
             reason += f". Its first run delivered {shown.delivered}"
         if entry.keeps_player_out:
             reason += ". The player cannot log in until this is applied or removed"
@@ -271,7 +273,7 @@ def _without_details(payment: Entry) -> Entry:
         payment = replace(payment, target=0)
     if len(payment.response) > LASTING_RESPONSE_BYTES:
         payment = replace(payment, response=b"")
-    payment = replace(without_request(payment), error=None, expires=0.0)
+    payment = replace(without_request(payment), error=None, expires=0.0, actions=())
     payment = replace(payment, steps=None, is_truncated=False, waived=(), seed=0, erased_users=())
     return replace(payment, is_repeated=False, owed=(), remainder="awaited")
 
@@ -301,14 +303,14 @@ class _FailedEntry(Work):
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         entry = self._read()
-        if entry.state == "applied":  # it is overdue, and running it again would repeat its first steps
+        if entry.state == "applied":  # running it again would repeat steps that have taken effect
             self.ledger.put(self.key, entry)
             return
         self.ledger.put(self.key, replace(entry, state="pending"))
         self.ledger.retried.emit(self.key, guard)
 
     def abandon(self, error: Refusal) -> None:
-        entry = replace(self._read(), remainder="dismissed")
+        entry = replace(self._read(), remainder="dismissed", contradicts_undo=False)
         self.ledger.put(self.key, entry if entry.state == "applied" else replace(entry, state="dismissed"))
 
     def describe(self, row: ParkedCall) -> ParkedCall:

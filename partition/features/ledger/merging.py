@@ -29,7 +29,10 @@ The outcome is the payment's *holder*, and the entries under its other keys beco
     any other, or none          moved                   later, failed
     any other, or none          failed or dismissed     later, in that state
     any other, or none          only of erased players  later, applied without running
+    any other, or none          undone                  later, failed
     any other, or none          any other               later, pending
+
+The newer side says whether a payment is undone. A known one in effect that contradicts this is listed.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ from partition.features.ledger.entries import (
     KINDS,
     NOT_YET_APPLIED_STATES,
     OWED_STATES,
+    UNDONE,
     WITHDRAWN_STATES,
     Entry,
     entries_in,
@@ -70,6 +74,7 @@ _INTERRUPTED: Final = Refusal("conflict", "a restore has interrupted its move to
 _SETTLED_LATER: Final = Refusal(
     "conflict", "an operator had removed it, but the restore has taken back any credit by hand"
 )
+_UNDONE: Final = Refusal("conflict", f"{UNDONE}; remove it, or retry it by its ID to deliver it again")
 
 
 class _Stored(NamedTuple):
@@ -219,7 +224,8 @@ class Merge:
         if known.entry.state in IN_EFFECT_STATES:
             # The backup has its effects, or the calls that complete them.
             is_unproven = known.entry.is_unproven and later.entry.is_unproven
-            return _Stored(known.oid, replace(known.entry, is_unproven=is_unproven))
+            holder = _with_newer_undo(known.entry, later.entry)
+            return _Stored(known.oid, replace(holder, is_unproven=is_unproven))
         if known.entry.is_settled_by_hand and later.entry.is_settled_by_hand:
             return known
         has_begun = known.entry.has_begun
@@ -243,8 +249,9 @@ class Merge:
 
     def _without_effects(self, payment: Entry) -> Entry:
         """Return a payment's entry for game data in which it has not begun."""
+        payment = replace(payment, contradicts_undo=False)
         if payment.is_settled_by_hand:
-            payment = failed(payment, _SETTLED_LATER)
+            payment = failed(payment, _UNDONE if payment.is_undone else _SETTLED_LATER)
         if payment.state == "applied" or payment.is_repeated:
             owed = tuple(step.path for step in payment.steps or ())
             payment = replace(payment, is_repeated=True, owed=owed, parked=(), remainder="awaited")
@@ -256,7 +263,7 @@ class Merge:
         has_other_players = bool(payment.players) or payment.is_about_user or payment.is_truncated
         if erased and erased <= self._erased_users and not has_other_players:
             return replace(payment, state="applied", is_repeated=False)  # its goods would be erased too
-        return replace(payment, state="pending")
+        return failed(payment, _UNDONE) if payment.is_undone else replace(payment, state="pending")
 
     def _leave_out_selected(self) -> None:
         for oid, entry in self._pending():
@@ -295,6 +302,17 @@ class Merge:
                 self.unused_selectors -= selectors
             else:
                 self.secrets[name] = secret
+
+
+def _with_newer_undo(known: Entry, later: Entry) -> Entry:
+    """Return a payment that is in effect in the backup, with what undos have decided about it since."""
+    if later.decided_at <= known.decided_at:
+        return known
+    has_goods = known.is_undone == known.contradicts_undo
+    contradicts = has_goods == later.is_undone
+    return replace(
+        known, is_undone=later.is_undone, decided_at=later.decided_at, contradicts_undo=contradicts
+    )
 
 
 def _selectors_of(oid: int, entry: Entry) -> set[str]:

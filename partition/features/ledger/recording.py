@@ -23,7 +23,7 @@ from partition.features.ledger.entries import (
 )
 from partition.features.ledger.ledger import Ledger, failed
 from partition.features.ledger.reviewing import reference_of
-from partition.features.ledger.steps import within_limit
+from partition.features.ledger.steps import with_actions, within_limit
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.handlers.effects import RecordFact
 from partition.kernel.handlers.payments import FIRST_STEP
@@ -79,6 +79,7 @@ class Recording:
             is_ambiguous=bool(fact.ambiguity),
             steps=fact.steps,
             seed=fact.seed,
+            actions=(caller.action,) if fact.is_payment and caller.action else (),
         )
         if not fact.target:
             entry = replace(entry, expires=self._outcomes.now + PSEUDONYM_RETENTION_S)
@@ -117,8 +118,11 @@ class Recording:
     def _add_again(self, oid: int, former: Entry, payment: Entry) -> None:
         if not former.is_payment:
             return  # see `_withdraw_unrecorded`
-        if former.state not in CONSUMED_STATES:
-            # A payment that was waiting or listed has arrived: by its replay, or by a store's report.
+        if former.is_undone and not set(former.actions).isdisjoint(payment.actions):
+            former = replace(former, contradicts_undo=True)  # a backup had the undone action in flight
+        if former.state not in CONSUMED_STATES or former.is_undone:
+            # A payment that was waiting, listed or undone has arrived: by its replay, or by a store's report.
+            former = with_actions(former, payment.actions)
             owed = () if former.state == "dismissed" else former.owed
             owed = tuple(path for path in owed if path != FIRST_STEP)
             self._ledger.succeed(oid, replace(former, owed=owed, is_ambiguous=False))

@@ -10,8 +10,9 @@ from connserver.cluster.admin_api.objects import (
     UndoPage,
     UndoState,
 )
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.states import UndoStateName
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert, replace
 from partition.features.core import Core
 from partition.features.transactions.recall import Recall
@@ -19,11 +20,14 @@ from partition.features.undo.steps import undone_actions
 from partition.features.undo.two_phase_undos import TwoPhaseUndos
 from partition.features.undo.undo_transactions import UndoTransactions
 from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.handlers.causes import is_payment
 from partition.kernel.system_objects import StoredRecord
+from partition.messages.ledger_operations import NoteUndo
 from partition.messages.operations import Reversal, Undone
 
 PAGE: Final = 8
 """The number of undos in one admin response."""
+UPGRADING: Final = "the ledger cannot record the undo of a payment before `cs-cluster upgrade --finish`"
 
 
 class UndoRecord(StoredRecord):
@@ -50,12 +54,12 @@ class Undos:
         self._first_partition = core.first_partition
         self._objects = core.objects
         self._outcomes = core.outcomes
+        self._router = core.router
         core.router.handle(Undone, self._on_undone)
 
     def begin(self, request: BeginUndo) -> None:
         """Start an undo. Idempotent."""
         is_busy = False
-        done: dict[bytes, list[bytes]] = {}
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
                 return  # the command has repeated its request
@@ -63,16 +67,15 @@ class Undos:
                 self._objects.delete(oid, UndoRecord.KIND)
             elif record.state == "running":
                 is_busy = True
-            elif record.state == "done":
-                done[record.action] = record.actions
         reversals = convert(request.reversals, list[Reversal], from_attributes=True)
         record_oid = self._objects.allocate(self._first_partition)
         self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
-        already_undone = undone_actions(done).keys() & request.actions
-        if already_undone:
+        if self._undone_actions().intersection(request.actions):
             self._on_undone(Undone(record_oid, True, "another undo has reversed the same actions"))
         elif is_busy:
             self._on_undone(Undone(record_oid, True, "another undo was running"))
+        elif not self._can_tell_ledger and any(map(is_payment, request.actions)):
+            self._on_undone(Undone(record_oid, True, UPGRADING))
         else:
             self._transactions.begin(request.action, record_oid, reversals, request.operator)
 
@@ -88,6 +91,21 @@ class Undos:
 
     def _on_undone(self, result: Undone) -> None:
         record = self._objects.get(result.record, UndoRecord)
-        if record is not None:
-            state: UndoStateName = "refused" if result.is_refused else "done"
-            self._objects.put(result.record, replace(record, state=state, problem=result.problem))
+        if record is None:
+            return
+        before = self._undone_actions()
+        state: UndoStateName = "refused" if result.is_refused else "done"
+        self._objects.put(result.record, replace(record, state=state, problem=result.problem))
+        after = self._undone_actions()
+        if after != before and self._can_tell_ledger:
+            for partition in self._router.groups.firsts:
+                first = object_id(partition, 0)
+                self._router.send(first, NoteUndo(first, after - before, before - after))
+
+    @property
+    def _can_tell_ledger(self) -> bool:
+        return self._outcomes.dispatcher.level >= FeatureLevel.SAFE_RULES
+
+    def _undone_actions(self) -> frozenset[bytes]:
+        done = (undo for _, undo in self._objects.all(UndoRecord) if undo.state == "done")
+        return frozenset(undone_actions({undo.action: undo.actions for undo in done}))
