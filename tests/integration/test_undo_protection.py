@@ -215,6 +215,19 @@ def shop(postgres: str) -> Iterator[Shop]:
         yield Shop(postgres, world, undos, ann, moment(world))
 
 
+def test_a_plan_begins_with_what_a_payment_protects_and_how_to_undo_it(shop: Shop, capsys: Any) -> None:
+    shop.act("earn", gold=2_000)
+    purchase = shop.act("earn", gold=-1_000)
+    shop.act("hold", item="galleon")
+    shop.act("earn", gold=-500)
+    payment = shop.pay(gold=100)
+    print_plan(shop.plan(purchase))
+    kept, undone = capsys.readouterr().out.split("These actions would be undone")
+    assert f"add --include-payments --except {payment}" in kept and "can end up richer" in undone
+    assert shop.undo(payment, include_payments=True) == []
+    assert (shop["gold"], shop["held"]) == (200, "")
+
+
 @pytest.mark.parametrize("is_marked", [True, False], ids=["marked", "written by an earlier release"])
 def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) -> None:
     shop.act("earn", gold=500)

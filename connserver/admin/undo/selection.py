@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 from itertools import chain
@@ -59,13 +60,24 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
             )
         plan = selection.plan(actions, set(in_effect))
     plan.notes = notes + plan.notes
-    keeps_gains = any(kept.is_forgivable and not kept.counters for kept in plan.stays)
-    if keeps_gains and any(is_own(each.image, login) for each in plan.objects):
-        plan.remaining.append(
-            f"{user} gets back what the undone actions spent and keeps what the others gained, and can end "
-            "up richer. If another player has spent a gift, undo that with --action, and then plan again."
-        )
+    plan.remaining += _warn_of_gains(plan, user, login)
     return plan
+
+
+def _warn_of_gains(plan: Plan, user: str, login: str) -> Iterator[str]:
+    """Say if a plan reverses what a user has spent, but not what the user has gained."""
+    has_payments = any(kept.cause == "payment" for kept in plan.stays)
+    keeps_gains = any(kept.is_forgivable and (has_payments or not kept.counters) for kept in plan.stays)
+    if keeps_gains and any(is_own(each.image, login) for each in plan.objects):
+        remedy = "If another player has spent a gift, undo that with --action, and then plan again."
+        if has_payments:
+            remedy = (
+                "A payment can protect the actions before it, so include payments, and leave out each one."
+            )
+        yield (
+            f"{user} can end up richer: this undo returns what the undone actions spent, and leaves what the "
+            f"actions that stay have gained. {remedy}"
+        )
 
 
 def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:

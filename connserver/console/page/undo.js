@@ -1,4 +1,4 @@
-/* The undo page. It previews what will change, what others have changed since, and what will be kept. */
+/* The undo page. It previews what will be kept, what will change, and what others have changed since. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
@@ -66,7 +66,8 @@ const RunUndo = ({ plan, whose, then }) => {
   const kept = keptOf(plan);
   const ask = {
     title: `Undo ${actions}${whose}?`,
-    text: `${count(plan.objects.length, "object")} will change, as shown here.${kept && ` ${kept} will be kept.`} The undo can itself be undone.`,
+    text: [`${count(plan.objects.length, "object")} will change, as shown here.${kept && ` ${kept} will be kept.`}`,
+      ...plan.remaining, "The undo can itself be undone."].join(" "),
     button: `Undo ${actions}`,
     isPlanOnPage: true,
   };
@@ -102,26 +103,40 @@ const Options = ({ plan, query }) => {
 const Exclusion = ({ query, action, children }) => html`
   <button type="button" class="quiet" onClick=${() => toggle(query, "except", action)}>${children}</button>`;
 
-/** Lists what a plan does not revert. Without `query`, the list is read-only. */
+/** Offers to undo the actions that later payments protect, without undoing those payments. */
+const KeepOnlyPayments = ({ stays, query }) => {
+  const payments = stays.filter(({ cause }) => cause === "payment").map(({ action }) => action);
+  const replan = () => setQuery({
+    include: [...itemsOf(query.include), "payments"].join(","), except: [...itemsOf(query.except), ...payments].join(","),
+  });
+  return payments.length > 0 && stays.some(({ cause }) => cause === "conflict") && html`
+    <p class="buttons"><button type="button" onClick=${replan}>Include payments, and leave out each one</button></p>`;
+};
+
+/** Lists the actions that a plan does not revert. Without `query`, the list is read-only. */
 const Kept = ({ plan, query }) => html`
-  ${plan.remaining.map((line) => html`<p role="status" key=${line}><${Message} text=${line} /></p>`)}
+  ${plan.remaining.length > 0 && html`
+    <ul class="alerts" role="status">${plan.remaining.map((line) => html`<li key=${line}><${Message} text=${line} /></li>`)}</ul>`}
   ${plan.stays.length > 0 && html`
     <${Section} id="stays" title=${plan.area ? "Tiles and entities that stay" : "Actions that stay"}
       text=${!plan.area && "These actions are kept in full, for all participants."}>
       <${Abridged} rows=${plan.stays}>${(stays) => html`<${Table} caption="Actions that are kept" head=${["method", "reason", ""]}
         rows=${stays.map(({ action, called, reason, cause }) => ({ key: `${action} ${reason}`, cells: [called, reason,
           query && !plan.area && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />`}<//>
-    <//>`}
-  ${plan.skipped.length > 0 && html`
-    <${Section} id="skipped" title="Changes that stay" text="These changes are written off, or undo skips their kinds. It reverses the rest of each action.">
-      <${Abridged} rows=${plan.skipped}>${(changes) => html`<${Changes} caption="Changes that are kept" changes=${changes} />`}<//>
+      ${query && !plan.area && html`<${KeepOnlyPayments} stays=${plan.stays} query=${query} />`}
     <//>`}`;
+
+const Skipped = ({ plan }) => plan.skipped.length > 0 && html`
+  <${Section} id="skipped" title="Changes that stay" text="These changes are written off, or undo skips their kinds. It reverses the rest of each action.">
+    <${Abridged} rows=${plan.skipped}>${(changes) => html`<${Changes} caption="Changes that are kept" changes=${changes} />`}<//>
+  <//>`;
 
 const Plan = ({ plan, query, whose, then }) => html`
   <${Options} plan=${plan} query=${query} />
   ${plan.notes.map((note) => html`<p class="hint" key=${note}><${Message} text=${note} /></p>`)}
   ${plan.area && itemsOf(query.except).map((oid) => html`
     <p key=${oid}>${oid} is left out. <${Exclusion} query=${query} action=${oid}>Include again<//></p>`)}
+  <${Kept} plan=${plan} query=${query} />
   ${plan.objects.length
     ? html`
       <${Section} id="changes" title="Objects that will change">
@@ -136,7 +151,7 @@ const Plan = ({ plan, query, whose, then }) => html`
     <${Section} id="others" title="Later changes by other users" text="These changes are kept.">
       <${Changes} caption="Changes by other users that are kept" changes=${[...plan.others].reverse()} />
     <//>`}
-  <${Kept} plan=${plan} query=${query} />
+  <${Skipped} plan=${plan} />
   ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} then=${then} /></p>`}
   ${plan.undone.length > 0 && html`
     <${Section} id="undone" title="Actions to undo">
@@ -189,7 +204,7 @@ export class Undo extends Component {
         ? html`
           <p class="empty">${keptOf(finished.plan) ? `Partly reversed: ${keptOf(finished.plan)} kept.` : "Undo complete."}
             ${user && html` <a href=${to(["players", user])}>Back to ${nameOf(user)}</a>`}</p>
-          <${Kept} plan=${finished.plan} />`
+          <${Kept} plan=${finished.plan} /><${Skipped} plan=${finished.plan} />`
         : (action || (since && (user || area))) && html`
           <${Answer} key=${requestKey} operation="undo.plan" with=${request} isFixed>${(plan) => html`
             <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${fullNameOf(user)}` : area ? " in this area" : ""}
