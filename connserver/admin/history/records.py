@@ -62,9 +62,13 @@ class ChangeList(AdminRecord):
 
 
 class PaymentList(ChangeList, kw_only=True):
-    """The changes that payments have made. `is_recorded` is false if the cluster keeps no history."""
+    """The changes that payments have made. `is_recorded` is false if the cluster keeps no history.
+
+    `undone` has the IDs of the actions among them that an undo has reversed.
+    """
 
     is_recorded: bool
+    undone: tuple[str, ...] = ()
 
 
 def object_at(history: HistoryReader, oid: int, at: datetime) -> StoredObject:

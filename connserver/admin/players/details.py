@@ -117,13 +117,19 @@ def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
     """List the changes of a player's last payments, from the history."""
     from connserver.admin.history.reading import open_history
     from connserver.admin.history.records import PaymentList, change_list
+    from connserver.admin.undo.execution import list_undos
+    from partition.interface.undo import undone_actions
 
     if not active_config(admin.config).storage.history_days:
         return PaymentList([], more=False, is_recorded=False)
     with admin.retrying() as retrying, open_history(retrying) as history:
         changes, more = history.last_payments(named_id("user", identify_user(retrying, user)), limit)
         listed = change_list(changes, more, history.start_of(history.groups))
-    return PaymentList(listed.changes, more, listed.complete_since, is_recorded=True)
+        reversed_actions = undone_actions(
+            {undo.action: undo.actions for undo in list_undos(retrying) if undo.state == "done"}
+        )
+    undone = tuple(str(change.action) for change in changes if change.action.bytes in reversed_actions)
+    return PaymentList(listed.changes, more, listed.complete_since, is_recorded=True, undone=undone)
 
 
 def _read_route(admin: Admin, player: User) -> PlayerRoute:

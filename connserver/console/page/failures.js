@@ -6,7 +6,7 @@ import { may } from "./api.js";
 import { live } from "./cells.js";
 import { Subscribe, html, Message, Time } from "./html.js";
 import { Listing } from "./listing.js";
-import { PlayerLink } from "./names.js";
+import { fullNameOf, PlayerLink } from "./names.js";
 import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
 import { listed } from "./words.js";
@@ -21,10 +21,19 @@ const ActiveAlerts = ({ alerts }) => alerts.length > 0 && html`
       <li key=${about + name + text} class=${severity}><${Message} text=${text} /></li>`)}</ul>
   </section>`;
 
-const ABANDON = {
-  title: "Abandon this work?",
-  text: "It will not run, and whatever awaits it receives the error. A repeating timer skips only this run.",
-  button: "Abandon",
+const abandonQuestion = ({ kind, job, method, arguments: given, user, object_name, reason }) => {
+  const whose = user ? fullNameOf(user) : object_name || "server";
+  return ["payment", "refund"].includes(kind)
+    ? {
+      title: `Abandon this ${kind} for ${whose}?`,
+      text: `${method}(${given}): ${reason}. Abandoning it delivers nothing and takes nothing back, so settle it by hand if necessary.`,
+      button: "Abandon",
+    }
+    : {
+      title: `Abandon ${job || method} for ${whose}?`,
+      text: "It will not run, and whatever awaits it receives the error. A repeating timer skips only this run.",
+      button: "Abandon",
+    };
 };
 
 const More = ({ calls }) => calls.length > MAX_ROWS && html`
@@ -52,9 +61,9 @@ const parkedRow = (parked) => {
     cells: [
       job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, html`<${PlayerLink} user=${user} />`, parked.waiting || "",
       incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
-      html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
+      html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`} ask=${parked.needs_decision && { text: `${handler}: ${reason}.` }}
         done=${() => (job ? "The job is queued." : retried)}>Retry<//>
-        ${(job || method) && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
+        ${(job || method) && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${abandonQuestion(parked)}
           done=${() => `The ${job ? "job" : "call"} was abandoned.`}>Abandon…<//>`}`,
     ],
   };
@@ -63,7 +72,8 @@ const parkedRow = (parked) => {
 const Parked = ({ calls }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
-    <p>These timers, calls, hooks and jobs have failed. Fix the cause first. Except for jobs, they run again when you deploy new code.</p>
+    <p>This work has failed. Fix the cause first. Timers, calls and hooks run again when you deploy new code.
+      Payments, webhooks and jobs do not, so retry or abandon each of them.</p>
     <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "waiting behind it", ["error", "prose"], ""]} rows=${shown(calls).map(parkedRow)} />
     <${More} calls=${calls} />
   </section>`;

@@ -2,6 +2,7 @@
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
+import { may } from "./api.js";
 import { Changes } from "./history.js";
 import { html, Time } from "./html.js";
 import { Table } from "./table.js";
@@ -30,15 +31,17 @@ const purchaseCells = ({ at, purchase, state, remarks }) => [
 
 const avatarCells = ({ world, oid, zone }) => [html`<a href=${to(["objects", oid])}>Avatar in ${world}</a>`, zone || "offline"];
 
-/** Payments through webhooks are recorded only in the history, which may be switched off. */
+/** Only the history has the effects of webhooks. It may be switched off, and a restore can empty it. */
 const RecentPayments = ({ user, hasPaid }) => html`
-  <${Answer} operation="user.payments" with=${{ user, limit: MAX_PAYMENTS }}>${({ changes, more, is_recorded: isRecorded }) => html`
+  <${Answer} operation="user.payments" with=${{ user, limit: MAX_PAYMENTS }}>${({ changes, more, is_recorded: isRecorded, undone = [] }) => html`
     ${changes.length > 0
-      ? html`<${Changes} caption="Payments, newest first" changes=${[...changes].reverse()} />`
+      ? html`<${Changes} caption="Payments, newest first" changes=${[...changes].reverse()}
+        control=${undone.length > 0 && (({ action }) => undone.includes(action) && html`<strong class="bad">undone</strong>`)} />`
       : html`<p class="empty">${hasPaid && "This player has paid. "}${isRecorded
-        ? "No payments as far back as the history reaches."
-        : html`The ledger has the payments. For their effects, set <code>history_days</code> under [storage].`}</p>`}
-    ${more && html`<p class="hint">Showing the latest ${MAX_PAYMENTS} payments.</p>`}`}<//>`;
+        ? "The history, which a restore can empty, has no payments."
+        : html`For the effects of payments, set <code>history_days</code> under [storage].`}</p>`}
+    ${more && html`<p class="hint">Showing the latest ${MAX_PAYMENTS} payments.</p>`}
+    ${may("ledger.list") && html`<p><a href=${to(["ledger"], { user })}>All payments in the ledger</a></p>`}`}<//>`;
 
 /** `details`: the result of `user.show`. */
 export const PlayerDetails = ({

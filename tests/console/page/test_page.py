@@ -229,6 +229,35 @@ def test_an_undo_is_planned_again_with_the_operators_choices(tab: Tab, console: 
     assert ("undo.plan", request) in console.calls
 
 
+def test_an_undo_shows_first_what_stays_and_can_keep_only_payments(tab: Tab, console: CannedConsole) -> None:
+    warning = "ben can end up richer."
+    console.answers["undo.plan"] = lambda given: {
+        **PLAN,
+        "remaining": [] if "excluded" in given else [warning],
+    }
+    go(tab, "#/undo?user=ben&since=1h")
+    tab.sees(warning)
+    assert tab.run("document.querySelector('main h2').id") == "stays"
+    tab.press("Undo 2 actions…")
+    tab.until(f"document.querySelector('dialog[open]')?.innerText.includes({warning!r})")
+    tab.press("Cancel")
+    tab.press("Include payments, and leave out each one")
+    tab.until("document.querySelector('#stays') && !document.querySelector('main .alerts')")
+    request = {"user": "ben", "since": "1h", "excluded": ["b"], "include_payments": True}
+    assert ("undo.plan", request) in console.calls
+
+
+@pytest.mark.parametrize("button", ["Retry", "Abandon"])
+def test_a_question_about_a_payment_names_it(tab: Tab, console: CannedConsole, button: str) -> None:
+    payment = {"call": f"{5:016x}", "kind": "payment", "method": "shop.pay", "arguments": "key='order-7'"}
+    payment |= {"user": "ben", "reason": "it was undone"}
+    console.answers["call.list"] = lambda _: {"calls": [{**payment, "needs_decision": True}]}
+    go(tab, "#/failures")
+    tab.press(f"{button} shop.pay for ben")
+    tab.until("/for ben[^]*order-7.*undone/.test(document.querySelector('dialog[open]')?.innerText)")
+    tab.press("Cancel")
+
+
 def test_a_stale_undo_is_planned_again(tab: Tab, console: CannedConsole) -> None:
     go(tab, "#/undo?user=ben&since=1h")
     tab.press("Undo 2 actions…")

@@ -56,7 +56,7 @@ def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
             tab.press(page)
             tab.sees(expected_text)
         tab.press("Hanna")
-        tab.sees("No payments as far back as the history reaches.")
+        tab.sees("has no payments.")
         tab.press("Kick…")
         tab.press("Kick Hanna")
         tab.sees("Hanna was logged out.")
