@@ -16,6 +16,7 @@ from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.cluster.admin_api.server import parse_argument
 from connserver.console.caller import Caller
 from connserver.console.drilling import start_drill
+from connserver.console.jobs import Job
 from connserver.console.playground import describe_game
 
 
@@ -23,7 +24,8 @@ from connserver.console.playground import describe_game
 class ConsoleOperation:
     """An operation that requires `role`. The page asks for confirmation if it `harms`.
 
-    The parameters of `function` declare its arguments, and `run(caller, **arguments)` executes it.
+    The parameters of `function` declare its arguments, and `run(caller, **arguments)` executes it. If it
+    `audits_itself`, `run` or the job that it starts writes the audit log.
     """
 
     name: str
@@ -31,6 +33,7 @@ class ConsoleOperation:
     harms: bool
     function: Callable[..., object]
     run: Callable[..., object]
+    audits_itself: bool = False
 
     @property
     def arguments(self) -> list[str]:
@@ -66,12 +69,17 @@ def console_operation(operation: Operation[..., object]) -> ConsoleOperation:
     def start_job(caller: Caller, /, **arguments: object) -> object:
         if operation.console_check is not None:
             operation.console_check(**arguments)
-        return caller.start(operation.name, lambda job: run(caller, **arguments, progress=job))
+
+        def work(job: Job) -> object:
+            with caller.cluster() as admin:
+                return operation(admin, **arguments, progress=job)
+
+        return caller.start(operation.name, work)
 
     is_long = "progress" in inspect.signature(operation.function).parameters
     harms = operation.effect is Effect.DISRUPTS
     return ConsoleOperation(
-        operation.name, operation.role, harms, operation.function, start_job if is_long else run
+        operation.name, operation.role, harms, operation.function, start_job if is_long else run, is_long
     )
 
 
@@ -106,7 +114,7 @@ def _run_undo(caller: Caller, plan: int) -> object:
 _LOCAL: Final = (
     replace(console_operation(prepare_undo), run=_plan_undo),
     replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
-    replace(console_operation(drill), function=start_drill, run=start_drill),
+    replace(console_operation(drill), function=start_drill, run=start_drill, audits_itself=False),
     _local("status", VIEWER, _status),
     _local("live", VIEWER, _live),
     _local("operator.history", VIEWER, _operator_history),

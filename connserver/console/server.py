@@ -243,5 +243,7 @@ def run_operation(
     if not caller.operator.may(operation.role):
         text = f"{name} requires the {operation.role} role; your role is {caller.operator.role}"
         raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
+    if operation.audits_itself:
+        return operation.call(caller, arguments)
     with caller.cluster() as admin, audited(admin, name, operation.role, arguments):
         return operation.call(caller, arguments)

@@ -60,10 +60,8 @@ class WrittenBackup(AdminRecord):
 
 def _require_absolute_path(file: str, **options: bool) -> None:
     """A console user does not know the working directory of the console's process."""
-    path = Path(file)
-    if not path.is_absolute():
-        example = Path("/srv", path.name).absolute()
-        raise ValueError(f"`file` must be an absolute path on the console's machine, such as {example}")
+    if not Path(file).is_absolute():
+        raise ValueError("`file` must be an absolute path on the console's machine")
 
 
 @operation("backup", OPERATOR, Effect.CHANGES, console_check=_require_absolute_path, audits_result="file")
@@ -87,6 +85,11 @@ def write_backup(
     if not folder.is_dir():
         raise ClusterError(f"{name} has no game data: {folder} does not exist")
     path = backup_path(file, name)
+    if os.path.exists(path.parent) and not os.access(path.parent, os.W_OK):  # noqa: PTH110 - never raises
+        raise ClusterError(
+            f"{path} cannot be written: there is no permission to write to {path.parent}; choose another "
+            f"directory, such as {folder}"
+        )
     if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
     is_online = is_running(config)
