@@ -33,27 +33,27 @@ class UndoPlans:
     """Keeps plans from `undo.plan` until `undo.run`, which executes what the operator saw. Thread-safe."""
 
     def __init__(self) -> None:
-        self._plans: dict[int, Plan] = {}
+        self._plans: dict[int, tuple[Plan, dict[str, object]]] = {}
         # A restore restarts the console, and a page that stays open must not run somebody else's new plan.
         self._last_number = secrets.randbits(48)
         self._lock = Lock()
 
-    def add(self, plan: Plan) -> dict[str, object]:
-        """Keep a plan, and describe it for the page. Its number is under the key `plan`."""
+    def add(self, plan: Plan, options: dict[str, object]) -> dict[str, object]:
+        """Keep a plan and the options that selected it, and describe it. Its number has the key `plan`."""
         with self._lock:
             self._last_number = number = self._last_number + 1
-            self._plans[number] = plan
+            self._plans[number] = plan, options
             self._plans.pop(number - MAX_PLANS, None)
         others = [change_row(change) for change in plan.others]
         return {**to_document(summarize(plan)), "others": others, "plan": number}
 
-    def take(self, number: int) -> Plan:
-        """Remove and return a plan, so that it runs at most once."""
+    def take(self, number: int) -> tuple[Plan, dict[str, object]]:
+        """Remove and return a plan and its options, so that it runs at most once."""
         with self._lock:
-            plan = self._plans.pop(number, None)
-        if plan is None:
+            stored = self._plans.pop(number, None)
+        if stored is None:
             raise StateChanged("this undo plan has already been run or has expired; start the undo again")
-        return plan
+        return stored
 
 
 class Console:

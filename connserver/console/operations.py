@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
 
 from connserver.admin.drill.run import drill
-from connserver.admin.operations import Effect, Limit, Operation, all_operations, operator_parameters
+from connserver.admin.operations import Effect, Limit, Operation, all_operations, audited, operator_parameters
 from connserver.admin.roles import VIEWER
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.cluster.admin_api.server import parse_argument
@@ -102,18 +102,19 @@ def _operator_history(caller: Caller, limit: Limit = 100) -> object:
 
 def _plan_undo(caller: Caller, /, **arguments: Any) -> object:
     with caller.cluster() as admin:
-        return caller.console.undo_plans.add(prepare_undo.function(admin, **arguments))
+        options = {name: value for name, value in arguments.items() if value}
+        return caller.console.undo_plans.add(prepare_undo.function(admin, **arguments), options)
 
 
 def _run_undo(caller: Caller, plan: int) -> object:
-    with caller.cluster() as admin:
-        taken = caller.console.undo_plans.take(plan)
+    taken, options = caller.console.undo_plans.take(plan)
+    with caller.cluster() as admin, audited(admin, run_undo.name, run_undo.role, options):
         return {"undo": str(run_undo.function(admin, plan=taken)), "remaining": taken.remaining}
 
 
 _LOCAL: Final = (
     replace(console_operation(prepare_undo), run=_plan_undo),
-    replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
+    replace(console_operation(run_undo), function=_run_undo, run=_run_undo, audits_itself=True),
     replace(console_operation(drill), function=start_drill, run=start_drill, audits_itself=False),
     _local("status", VIEWER, _status),
     _local("live", VIEWER, _live),
