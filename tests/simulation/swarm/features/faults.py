@@ -6,6 +6,7 @@ from functools import partial
 
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.features.handlers import Handlers
 from tests.simulation.swarm.stored import Stored
 from tests.simulation.whole.nemesis import WholeNemesis
 from tests.simulation.whole.world import WholeWorld
@@ -32,6 +33,8 @@ class Nodes(Feature):
 
     @action(0.2)
     def crash_all(self, turn: Turn) -> None:
+        # The nodes' clocks differ by more than this outage lasts, so time can restart before a due timer.
+        self.run.feature(Handlers).expected.append("a request has overtaken a timer")
         self.world.crash_all()
 
     @action(0.3)
