@@ -1,4 +1,4 @@
-"""Refuses statements that are meant to stop a player and cannot, such as `Refused(…)` without `raise`."""
+"""Refuses statements that are meant to keep a player out and cannot, such as `Refused(…)` without `raise`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import inspect
 from collections.abc import Sequence
 from functools import lru_cache
 from types import ModuleType
+from typing import Final
 
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine
@@ -15,18 +16,24 @@ from partition.declared.plugin_table import PluginTable
 from partition.loading.syntax import is_call, own_nodes
 from partition.loading.undeployed_files import imported_sources
 
+SWALLOWED_REFUSAL: Final = (
+    "this `except` also catches the Refused above it, so the handler goes on; end it with `raise`, or move "
+    "that refusal out of the `try`"
+)
+NO_RECIPIENT: Final = (
+    "send({0}=…) reaches every member, because `{0}` is only a field; choose the recipients with send_to(…), "
+    'or pass a public field as **{{"{0}": …}}'
+)
+
 
 def report_idle_statements(plugin: Plugin, table: PluginTable) -> None:
     """Check the modules that a plugin has imported, against a table that has all guards."""
     if plugin.package is None:
         return
     for module, file, text in imported_sources(plugin.package):
-        calls, swallowing_lines = _scan(text)
-        for line in swallowing_lines:
-            SourceLine(file=file, line=line).report(
-                "this `except` also catches the Refused above it, so the handler goes on; end it with "
-                "`raise`, or move that refusal out of the `try`"
-            )
+        calls, problems = _scan(text)
+        for line, problem in problems:
+            SourceLine(file=file, line=line).report(problem)
         for line, name, argument in calls:
             source = SourceLine(file=file, line=line)
             if name == "ctx.check" and argument and (problem := table.missing_guard(argument)):
@@ -37,14 +44,14 @@ def report_idle_statements(plugin: Plugin, table: PluginTable) -> None:
 
 
 @lru_cache(maxsize=64)  # every `TestWorld` loads the same files again
-def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[int]]:
+def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[tuple[int, str]]]:
     """Find two kinds of statements.
 
     Returns the line, the name and the first string of each statement that is only a call or a name, and the
-    lines that catch a refusal of their own `try` by accident.
+    line and problem of each mistake that the syntax alone shows.
     """
     calls = []
-    swallowing_lines = []
+    problems = []
     try:
         tree = ast.parse(source)
     except SyntaxError:  # a test has edited the file since its import
@@ -58,8 +65,22 @@ def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[int]]:
             case ast.Try(body=body, handlers=handlers):
                 raised = own_nodes(ast.Module(body, []), ast.Raise)
                 if any(is_call(each.exc, "Refused") for each in raised):
-                    swallowing_lines += _swallowing_line(handlers)
-    return calls, swallowing_lines
+                    problems += [(line, SWALLOWED_REFUSAL) for line in _swallowing_line(handlers)]
+            case ast.Call(func=ast.Attribute(value=room, attr="send"), keywords=fields) if _is_room(room):
+                problems += [
+                    (node.lineno, NO_RECIPIENT.format(each.arg)) for each in fields if _is_recipient(each)
+                ]
+    return calls, problems
+
+
+def _is_room(value: ast.expr) -> bool:
+    return ast.unparse(value).partition("(")[0] in ("ctx.room", "room")
+
+
+def _is_recipient(field: ast.keyword) -> bool:
+    """Whether a field names a member as if `send` could address them. A move can go `to` a square."""
+    is_member = isinstance(field.value, ast.Attribute) and field.value.attr in ("key", "user", "name")
+    return is_member and field.arg in ("to", "only", "exclude", "audience", "seen_by")
 
 
 def _swallowing_line(handlers: Sequence[ast.ExceptHandler]) -> list[int]:

@@ -77,6 +77,11 @@ CASES = {
         "../rules.json is outside",
         ('"..", ', ""),
     ),
+    "a recipient for a broadcast": (
+        BUY.format('ctx.room("club").send(to=me.key, word="giraffe")'),
+        "send(to=…) reaches every member",
+        ("to=me.key", 'to="e4"'),
+    ),
     "a base class that ends the chain": (
         """
         class Timed(RoomObject):
