@@ -50,6 +50,8 @@ _is_one_run: Final = re.compile(r"[\u30a1-\u30fa\u30fc]{2}|\d{2}").match
 """Two katakana or two digits, which belong to one word or number."""
 _parse_entry: Final = re.compile(r"(\*(?=[^*]))?(.*?)(?:((?<=[^*])\*)|(?<=\w)[,;])?", re.DOTALL).fullmatch
 """Separates the wildcards and a leftover comma or semicolon. The stars of "f***" are no wildcards."""
+_is_quantity: Final = re.compile(r"\d+[smhdk]|(?:\w )?\d+[-/:.,]\d+[smhdk]?").fullmatch
+"""A duration, an amount or a score, whose digits are no lookalikes: "45s", "a 5-5"."""
 _COMMENT: Final = re.compile(r"(?:^|\s)#+(?:\s.*|$)", re.DOTALL)
 _BOXED_ALPHABETS: Final = (0x1F150, 0x1F170)
 """Where A is among the letters on black circles and squares, which Unicode does not decompose."""
@@ -147,7 +149,7 @@ class WordFilter:
 
     def _find(self, text: str) -> list[tuple[int, int]]:
         """Return the sorted spans to mask, which can overlap."""
-        blocked = sorted(set(self._blocked.find(text)))
+        blocked = sorted(span for span in set(self._blocked.find(text)) if not _is_quantity(text, *span))
         allowed_until: dict[int, int] = {}
         if blocked:
             for start, end in sorted(set(self._allowed.find(text)), key=itemgetter(1)):

@@ -143,6 +143,7 @@ def test_comments_are_not_entries() -> None:
         ("18+", "18+", "18 gold, 118+ gems, 18 + 3"),
         ("69", "69", "1690 gold"),
         ("a55", "A55", "455 gold, 4.55, 4 5 5"),
+        ("ass", "a55", "back in 45s or 4.5s, a 5-5 game, a 5/5 item"),
         ("s0b", "50b", "508 hp for $0.8"),
         ("*t1t*", "71t", "717 xp, 17170"),
         ("#dolt", "#dolt", "dolt #1"),
