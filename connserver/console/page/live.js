@@ -17,6 +17,10 @@ export const INITIAL_STATE = { status: null, jobs: [], problem: null, updatedAt:
 
 const byName = (rows, name) => Object.fromEntries(rows.map((row) => [row[name], row]));
 
+/* Some names, such as "backup", occur on every machine. */
+const titleOf = ({ name, node }) => (node ? `${name} on ${node}` : name);
+const byTitle = (processes) => Object.fromEntries(processes.map((row) => [titleOf(row), row]));
+
 const samples = (previous, values) => Object.fromEntries(
   Object.entries(values).map(([name, value]) => [name, [...(previous[name] ?? []), value].slice(-SAMPLES)]));
 
@@ -35,10 +39,10 @@ const moves = (before, after) => {
 
 /** Describes the differences between two statuses, as sentences. */
 export const describeChanges = (before, after) => {
-  const nodes = byName(before.nodes, "name"), processes = byName(before.processes, "name");
+  const nodes = byName(before.nodes, "name"), processes = byTitle(before.processes);
   const gateways = byName(before.gateways, "endpoint"), currentGateways = byName(after.gateways, "endpoint");
   const changed = after.nodes.filter(({ name, state }) => nodes[name] && nodes[name].state !== state);
-  const withMore = (key) => after.processes.filter((row) => row[key] > processes[row.name]?.[key]).map(({ name }) => name);
+  const withMore = (key) => after.processes.filter((row) => row[key] > processes[titleOf(row)]?.[key]).map(titleOf);
   const crashed = withMore("crashes"), restarted = withMore("restarts").filter((name) => !crashed.includes(name));
   const stopped = Object.keys(gateways).filter((endpoint) => !currentGateways[endpoint]);
   const started = Object.keys(currentGateways).filter((endpoint) => !gateways[endpoint]);

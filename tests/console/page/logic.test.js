@@ -91,6 +91,14 @@ test("what happens to nodes, processes and gateways", () => {
   assert.deepEqual(texts(after(status(["n1"]), planned)), ["w-n1-0 restarted"]);
 });
 
+test("processes of one name on several machines are told apart", () => {
+  const backups = (...counts) => status(["n1"], {
+    processes: counts.map((restarts, at) => ({ node: `n${at + 1}`, name: "backup", restarts, crashes: 0 })),
+  });
+  assert.deepEqual(texts(after(backups(2, 0), backups(2, 0))), []);
+  assert.deepEqual(texts(after(backups(0, 2), backups(1, 2))), ["backup on n1 restarted"]);
+});
+
 test("changes in progress", () => {
   assert.deepEqual(inProgress(status(["n1"])), []);
   const waits = [{ state: "lent", oid: "7", kind: "player", method: "shop.buy", waits_for_group: 1, seconds: 5, waiters: 2 }];
