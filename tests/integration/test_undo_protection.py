@@ -228,6 +228,16 @@ def test_a_plan_begins_with_what_a_payment_protects_and_how_to_undo_it(shop: Sho
     assert (shop["gold"], shop["held"]) == (200, "")
 
 
+def test_a_plan_does_not_blame_a_payment_that_protects_nothing(shop: Shop, capsys: Any) -> None:
+    shop.act("earn", gold=2_000)
+    purchase = shop.act("earn", gold=-1_000)
+    shop.act("earn", gold=-500)
+    shop.pay(gold=100)
+    print_plan(shop.plan(purchase))
+    output = capsys.readouterr().out
+    assert "can end up richer" in output and "protect" not in output
+
+
 @pytest.mark.parametrize("is_marked", [True, False], ids=["marked", "written by an earlier release"])
 def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) -> None:
     shop.act("earn", gold=500)

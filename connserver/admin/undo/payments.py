@@ -33,6 +33,10 @@ RUNS_PER_QUERY: Final = MAX_TRACED_RUNS // MAX_QUERIES
 """Shared by the timers that are followed. A single one is protected as far back as it is attributed."""
 
 
+class MayBePaidFor(Conflict):
+    """A later payment may have confirmed a change. Including payments lifts this conflict."""
+
+
 @dataclass(slots=True)
 class Payments:
     """The payments that matter to an undo.
@@ -93,7 +97,7 @@ def confirmable(before: Fields | None, after: Fields | None, rules: MergeRules) 
     if not differences:
         return None
     reason = f"got a payment later, which may have confirmed {differences[0].path[0]}; see --include-payments"
-    return Conflict(reason, possible_counters(differences, counts))
+    return MayBePaidFor(reason, possible_counters(differences, counts))
 
 
 def staff_among(actions: Iterable[UUID]) -> set[UUID]:

@@ -43,7 +43,7 @@ from connserver.admin.history.entities import is_avatar_state, is_entity_state
 from connserver.admin.history.reading import HistoryReader
 from connserver.admin.undo.ordering import newest_first
 from connserver.admin.undo.past import Past
-from connserver.admin.undo.payments import Payments, confirmable
+from connserver.admin.undo.payments import MayBePaidFor, Payments, confirmable
 from connserver.admin.undo.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
 from connserver.admin.undo.trimmed import TrimmedChange, as_recorded
 from connserver.cluster.admin_api.stamp import Stamp
@@ -108,6 +108,7 @@ class KeptAction:
     counters: tuple[str, ...] = ()
     is_forgivable: bool = False
     can_write_off: bool = False
+    may_be_paid_for: bool = False
 
 
 class _Refusal(NamedTuple):
@@ -449,7 +450,8 @@ class _Planner:
                     self._reverse_object(row, updated[row.oid], timer_targets)
             except Conflict as conflict:
                 reason = f"{title(row.after or row.before)} {conflict}"
-                kept = KeptAction(action, "conflict", reason, conflict.counters)
+                is_paid = isinstance(conflict, MayBePaidFor)
+                kept = KeptAction(action, "conflict", reason, conflict.counters, may_be_paid_for=is_paid)
                 return self._with_write_off(kept, reversible, row, conflict, own)
         self._objects |= updated
         self._undone.add(action[0].action)

@@ -70,7 +70,7 @@ def _warn_of_gains(plan: Plan, user: str, login: str) -> Iterator[str]:
     keeps_gains = any(kept.is_forgivable and (has_payments or not kept.counters) for kept in plan.stays)
     if keeps_gains and any(is_own(each.image, login) for each in plan.objects):
         remedy = "If another player has spent a gift, undo that with --action, and then plan again."
-        if has_payments:
+        if has_payments and any(kept.may_be_paid_for for kept in plan.stays):
             remedy = (
                 "A payment can protect the actions before it, so include payments, and leave out each one."
             )

@@ -34,6 +34,7 @@ class KeptActionRow(AdminRecord):
     reason: str
     cause: Cause
     counters: list[str]
+    may_be_paid_for: bool
 
 
 class PlanSummary(AdminRecord):
@@ -60,7 +61,12 @@ def summarize(plan: Plan, undo: UUID | None = None) -> PlanSummary:
         skipped=[change_row(change) for change in reversed(plan.skipped)],
         stays=[
             KeptActionRow(
-                str(kept.changes[0].action), kept.changes[0].called, kept.reason, kept.cause, [*kept.counters]
+                str(kept.changes[0].action),
+                kept.changes[0].called,
+                kept.reason,
+                kept.cause,
+                [*kept.counters],
+                kept.may_be_paid_for,
             )
             for kept in reversed(plan.stays)
         ],

@@ -181,6 +181,7 @@ class Ties:
                         reason,
                         is_forgivable=kept.is_forgivable,
                         can_write_off=kept.is_forgivable and self._affects_others(other),
+                        may_be_paid_for=kept.may_be_paid_for,
                     )
                     pending.append(other)
 

@@ -109,7 +109,7 @@ const KeepOnlyPayments = ({ stays, query }) => {
   const replan = () => setQuery({
     include: [...itemsOf(query.include), "payments"].join(","), except: [...itemsOf(query.except), ...payments].join(","),
   });
-  return payments.length > 0 && stays.some(({ cause }) => cause === "conflict") && html`
+  return payments.length > 0 && stays.some((kept) => kept.may_be_paid_for) && html`
     <p class="buttons"><button type="button" onClick=${replan}>Include payments, and leave out each one</button></p>`;
 };
 

@@ -190,9 +190,9 @@ PLAN = {
     "others": [change(3, "carla")],
     "skipped": [change(4)],
     "stays": rows(
-        "action called reason cause counters",
-        ("a", "world.sell", "player dan has a different wood now", "conflict", ["wood"]),
-        ("b", "shop.pay", "is a payment", "payment", []),
+        "action called reason cause counters may_be_paid_for",
+        ("a", "world.sell", "player dan has a different wood now", "conflict", ["wood"], True),
+        ("b", "shop.pay", "is a payment", "payment", [], False),
     ),
     "notes": ["The history begins at 2026-12-21 14:05 UTC. Earlier actions stay."],
     "remaining": [],
