@@ -64,6 +64,8 @@ export const Overview = () => html`
       <${Headline} ...${summary} />
       ${status && !problem && html`
         <p class="occupancy">
+          ${summary.label !== "Maintenance" && status.groups.some((group) => group.is_closed) && html`
+            <strong>The game is closed for maintenance.</strong>${" "}`}
           <a href="#/players?online=1"><strong>${describeOnline(status)}</strong></a>
           ${status.occupancy && html`<${Occupancy} ...${status.occupancy} />`}
         </p>`}

@@ -247,6 +247,23 @@ def test_an_undo_shows_first_what_stays_and_can_keep_only_payments(tab: Tab, con
     assert ("undo.plan", request) in console.calls
 
 
+def test_an_undo_does_not_offer_to_include_payments_that_protect_nothing(
+    tab: Tab, console: CannedConsole
+) -> None:
+    stays = [{**kept, "may_be_paid_for": False} for kept in PLAN["stays"]]
+    console.answers["undo.plan"] = lambda _: {**PLAN, "stays": stays}
+    go(tab, "#/undo?user=ben&since=1h")
+    tab.sees("is a payment")
+    assert not tab.run("Boolean(t.find('Include payments, and leave out each one'))")
+
+
+def test_an_alert_does_not_hide_maintenance(tab: Tab, console: CannedConsole) -> None:
+    console.status["groups"][0]["is_closed"] = True
+    console.status["alerts"] = [alert("The backup has failed.", severity="warning")]
+    tab.sees("The backup has failed")
+    tab.sees("The game is closed for maintenance.")
+
+
 @pytest.mark.parametrize("button", ["Retry", "Abandon"])
 def test_a_question_about_a_payment_names_it(tab: Tab, console: CannedConsole, button: str) -> None:
     payment = {"call": f"{5:016x}", "kind": "payment", "method": "shop.pay", "arguments": "key='order-7'"}
