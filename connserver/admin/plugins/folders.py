@@ -8,17 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import Final
 
 from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import Change, all_groups, parse_groups, running_plugins
 from connserver.admin.plugins.consent import UNCHANGED
 from connserver.admin.plugins.group_checks import preview
+from connserver.admin.plugins.survey import Survey
 from connserver.cluster.admin_api.plugins import PluginRow
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.plugin.package import Package, pack
 lazy from connserver.config.plugin_manifest import read_manifest
+
+ROLLED_BACK: Final = "holds the version that was rolled back; correct it before you reload or deploy it"
 
 
 def pack_folder(folder: Path) -> Package:
@@ -100,7 +104,12 @@ def _reject_folder_as_name(name: str, plugins: Sequence[PluginRow], verb: str) -
     )
 
 
-def describe_modified_sources(plugins: Sequence[PluginRow]) -> list[str]:
+def _was_rolled_back(admin: Admin, name: str, digest: str) -> bool:
+    applied = Survey(admin, name, (), is_urgent=True).records.applied.values()
+    return any(each.action == "rollback" and each.was_digest == digest for each in applied)
+
+
+def describe_modified_sources(admin: Admin, plugins: Sequence[PluginRow]) -> list[str]:
     """Return a hint for each running plugin whose source folder has changed since it was loaded."""
     lines = []
     for folder, name in sorted({(plugin.folder, plugin.name) for plugin in plugins}):
@@ -111,7 +120,11 @@ def describe_modified_sources(plugins: Sequence[PluginRow]) -> list[str]:
         except ClusterError as error:
             lines.append(f"{name}: {error}")
             continue
-        if not any(plugin.digest == digest for plugin in plugins):  # `status` shows a canary
+        if any(plugin.digest == digest for plugin in plugins):  # `status` shows a canary
+            continue
+        if _was_rolled_back(admin, name, digest):
+            lines.append(f"{folder} {ROLLED_BACK}")
+        else:
             lines.append(
                 f"{folder} has changed since it was loaded; `cs-cluster plugin reload {name}` loads it"
             )
@@ -132,7 +145,9 @@ def describe_pending_reloads(admin: Admin, folders: Iterable[Path], reload_comma
             continue  # a cluster can run without the files
         copies = [plugin for plugin in plugins if plugin.name == name]
         outdated_groups = [plugin.group for plugin in copies if plugin.digest != package.digest]
-        if outdated_groups:
+        if outdated_groups and _was_rolled_back(admin, name, package.digest):
+            lines.append(f"plugin {name}: {folder} {ROLLED_BACK}")
+        elif outdated_groups:
             is_source = {plugin.folder for plugin in copies} == {str(folder.resolve())}
             arguments = name if is_source else f"{name} {system.shell_words(str(folder))}"
             lines.append(

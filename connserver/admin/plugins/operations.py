@@ -76,7 +76,8 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
 def list_plugins(admin: Admin) -> PluginListing:
     """List the plugins of every running worker."""
     listing = admin.call(ListPlugins())
-    return PluginListing(listing.plugins, listing.more, notes=describe_modified_sources(listing.plugins))
+    notes = describe_modified_sources(admin, listing.plugins)
+    return PluginListing(listing.plugins, listing.more, notes=notes)
 
 
 @operation("plugin.attach", OPERATOR, Effect.DISRUPTS)

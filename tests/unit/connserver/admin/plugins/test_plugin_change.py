@@ -10,7 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from connserver.admin.plugins.change import Change, parse_groups
-from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
+from connserver.admin.plugins.folders import (
+    describe_modified_sources,
+    describe_pending_reloads,
+    pack_folder,
+    plan_reload,
+)
 from connserver.admin.plugins.retries import wait_until_served
 from connserver.admin.plugins.rollout import roll_out
 from connserver.devtools.reloader import sync_plugins
@@ -351,6 +356,20 @@ def test_a_start_names_plugins_whose_files_differ_from_the_running_code(tmp_path
     assert len(lines) == 2
     assert lines[0].startswith("plugin toys: its files differ") and "`cs plugin reload toys`" in lines[0]
     assert f"`cs plugin reload moved {folders[2]}`" in lines[1]
+
+
+def test_a_version_that_was_rolled_back_is_not_offered_for_a_reload(tmp_path: Path) -> None:
+    folder = plugin_folder(tmp_path / "toys", "toys", "")
+    cluster = PluginCluster(toys="old")
+    change = Change(action="reload", name="toys", package=pack_folder(folder), folder=str(folder))
+    roll_out(cluster, change, BOTH_GROUPS)
+    roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    (listed,) = describe_modified_sources(cluster, cluster.plugins)
+    (at_start,) = describe_pending_reloads(cluster, [folder], "cs plugin reload")
+    assert "was rolled back" in listed and "was rolled back" in at_start
+    plugin_folder(folder, "toys", "# corrected")
+    (listed,) = describe_modified_sources(cluster, cluster.plugins)
+    assert "`cs-cluster plugin reload toys` loads it" in listed
 
 
 def test_invisible_fields_are_reported_before_and_after_a_change(tmp_path: Path) -> None:
