@@ -23,6 +23,7 @@ from connserver.admin.deploy.wheel import installed_files
 from connserver.admin.host.checks.ports import listening_ports
 from connserver.admin.host.checks.production_settings import setting_faults
 from connserver.admin.plugins.folders import plugin_name
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.plugin_changes import describe_version
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.groups import groups_without_setting
@@ -305,6 +306,10 @@ def describe_plan(plan: Plan) -> Iterator[str]:
         yield "Work out the order of the update, and show it."
     if plan.changes_environment and not is_first:
         yield "Take a backup, and restart. With fewer than three machines, players wait for a few seconds."
+        status = plan.server.cluster.status
+        if status is None or status.level < KNOWN:
+            upgrade = "This upgrade" if status else "An upgrade"
+            yield f"Note: {upgrade} of ConnServer is final. That backup is the only way back."
     if others := _other_games(plan.config, plan.server):
         yield f"Share the server. {others}"
     if plan.server.cluster.is_networked:

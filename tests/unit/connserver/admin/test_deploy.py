@@ -47,6 +47,7 @@ from connserver.admin.restore.fetched import Fetched
 from connserver.admin.restore.source import Selection
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
+from connserver.cluster.feature_levels import KNOWN
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
 from connserver.plugin.package import folder_digest
@@ -375,6 +376,13 @@ def test_a_deployment_to_three_machines_does_not_advise_three(tmp_path, monkeypa
     manifest = Manifest(files={}, secrets=[], allow_deletion=False, machines=machines)
     preparation.prepare(MagicMock(upload=staged.parent, staged=staged, manifest=manifest))
     assert ("grow to three" in capsys.readouterr().out) == (machines == 1)
+
+
+@pytest.mark.parametrize(("level", "is_final"), [(KNOWN, False), (KNOWN - 1, True), (None, True)])
+def test_the_plan_says_that_an_upgrade_is_final(plan, level, is_final):
+    status = msgspec.json.encode(to_document(cluster_status(level=level))).decode() if level else ""
+    planned = plan(command="python up /opt/connserver-vale/game/cluster.toml --service", status=status)
+    assert ("is final. That backup is the only way back" in " ".join(describe_plan(planned))) == is_final
 
 
 def test_the_plan_announces_no_pause_for_three_machines(plan):
