@@ -40,7 +40,14 @@ from connserver.cluster.admin_api.status import GetWorkerUsage
 from connserver.errors import ClusterError, NotFound
 from connserver.limits import USER_NAME_CHARS
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.names import RESET_PASSWORD, folded, name_forms, search_form, user_name_problem
+from connserver.protocol.names import (
+    RESET_PASSWORD,
+    default_display_name,
+    folded,
+    name_forms,
+    search_form,
+    user_name_problem,
+)
 
 DAY_S: Final = 86_400
 _parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullmatch
@@ -202,7 +209,13 @@ def display_names(admin: Admin, users: Annotated[list[str], Meta(max_length=200)
     # One invalid name would fail the request for its whole group.
     logins = {user for user in users if not user_name_problem(user)}
     names = read_names(admin, read_part_kinds(admin), logins).values()
-    return DisplayNames({each.user: each.display_name for each in names if each.display_name})
+    shown = {each.user: each.display_name for each in names if each.display_name}
+    # A guest's default name can also be computed from a mistyped login name, such as a payment's.
+    guests = [user for user, name in shown.items() if name == default_display_name(user)]
+    for user in guests:
+        if _find_login(admin, user) is None:
+            del shown[user]
+    return DisplayNames(shown)
 
 
 @operation("user.list", VIEWER, Effect.READS)

@@ -80,7 +80,7 @@ def test_the_total_counts_all_stored_players_or_is_unknown(world):
 
 def test_odd_names_do_not_hide_the_display_names_of_others(world):
     guest = world.guest("phone").user
-    odd = ["", "x" * 5_000, "\ud800", "\0", "(erased)", "bot:1", "nobody"]
+    odd = ["", "x" * 5_000, "\ud800", "\0", "(erased)", "bot:1", "nobody", "player-nobody"]
     names = display_names(operator(world), ["on0", "on0", "on1", guest, *odd]).names
     assert names == {"on0": "Zoë", guest: default_display_name(guest)}
 
