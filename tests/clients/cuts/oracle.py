@@ -249,6 +249,13 @@ def _compare(view: View, membership: Membership, history: int) -> Iterator[str]:
         yield "the first events are missing"
     if view.is_given_up:
         return
+    if (
+        view.reason == "lost"
+        and view.met_expiry
+        and membership.reason == "left"
+        and membership.is_room_closed
+    ):
+        return  # the room was gone when the new session tried to join it
     if membership.last not in numbers:
         yield "the last events are missing"
     state = view.state

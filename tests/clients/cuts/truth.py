@@ -20,6 +20,8 @@ class Membership:
     state: dict[str, Any]
     reason: str
     """`removed` or `closed`; `left` after a leave or an expiry; "" while it lasts."""
+    is_room_closed: bool = False
+    """Whether the game has closed the room before the player was in it again."""
     base_seq: int = 0
     """An event's `seq` minus its number."""
 

@@ -150,6 +150,8 @@ class RecordedRoom(RoomObject):
                 self._send(ctx)
         elif action == "close":
             self._end_membership("closed")
+            if self.memberships:
+                self.memberships[-1]["is_room_closed"] = True
             room.close()
         elif action in ("remove", "readmit") and room.member(player):
             self._end_membership("removed")
