@@ -85,7 +85,7 @@ def write_backup(
     if not folder.is_dir():
         raise ClusterError(f"{name} has no game data: {folder} does not exist")
     path = backup_path(file, name)
-    if os.path.exists(path.parent) and not os.access(path.parent, os.W_OK):  # noqa: PTH110 - never raises
+    if path.parent.exists() and not os.access(path.parent, os.W_OK):
         raise ClusterError(
             f"{path} cannot be written: there is no permission to write to {path.parent}; choose another "
             f"directory, such as {folder}"
