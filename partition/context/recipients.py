@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
 from partition.objects.teams import ALL, Teams, names_in
 
 if TYPE_CHECKING:
     from partition.context.context import RunContext
+
+RECIPIENT_FIELDS: Final = ("to", "only", "exclude", "audience", "seen_by")
+"""The fields of `send` that look as if they chose its recipients."""
 
 
 def recipients_of(context: RunContext, room: str, audience: str | Iterable[str]) -> list[str] | None:
@@ -29,10 +32,10 @@ def recipients_of(context: RunContext, room: str, audience: str | Iterable[str])
 
 def refuse_recipient_fields(fields: Mapping[str, Any]) -> None:
     """Raise ValueError if `send` is called as if it took recipients, because everybody would get it."""
-    for field in ("to", "audience", "seen_by"):
+    for field in (*RECIPIENT_FIELDS, "team"):
         if field in fields:
             raise ValueError(
-                f"send({field}=…) would reach everybody: write send_to({fields[field]!r}, …), or give a "
+                f"send({field}=…) would reach everybody: choose the recipients with send_to(…), or give a "
                 "public field another name"
             )
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine
+from partition.context.recipients import RECIPIENT_FIELDS
 from partition.declared.plugin_table import PluginTable
 from partition.loading.syntax import is_call, own_nodes
 from partition.loading.undeployed_files import imported_sources
@@ -67,20 +68,13 @@ def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[tuple[int, str]
                 if any(is_call(each.exc, "Refused") for each in raised):
                     problems += [(line, SWALLOWED_REFUSAL) for line in _swallowing_line(handlers)]
             case ast.Call(func=ast.Attribute(value=room, attr="send"), keywords=fields) if _is_room(room):
-                problems += [
-                    (node.lineno, NO_RECIPIENT.format(each.arg)) for each in fields if _is_recipient(each)
-                ]
+                names = (each.arg for each in fields if each.arg in RECIPIENT_FIELDS)
+                problems += [(node.lineno, NO_RECIPIENT.format(name)) for name in names]
     return calls, problems
 
 
 def _is_room(value: ast.expr) -> bool:
     return ast.unparse(value).partition("(")[0] in ("ctx.room", "room")
-
-
-def _is_recipient(field: ast.keyword) -> bool:
-    """Whether a field names a member as if `send` could address them. A move can go `to` a square."""
-    is_member = isinstance(field.value, ast.Attribute) and field.value.attr in ("key", "user", "name")
-    return is_member and field.arg in ("to", "only", "exclude", "audience", "seen_by")
 
 
 def _swallowing_line(handlers: Sequence[ast.ExceptHandler]) -> list[int]:

@@ -78,9 +78,9 @@ CASES = {
         ('"..", ', ""),
     ),
     "a recipient for a broadcast": (
-        BUY.format('ctx.room("club").send(to=me.key, word="giraffe")'),
+        BUY.format('drawer = "ann"; ctx.room("club").send(to=drawer, word="giraffe")'),
         "send(to=…) reaches every member",
-        ("to=me.key", 'to="e4"'),
+        ("to=drawer", '**{"to": drawer}'),
     ),
     "a base class that ends the chain": (
         """

@@ -305,14 +305,14 @@ def test_generated_types_lack_the_audience():
 
 
 @pytest.mark.parametrize("audience", ["#wolves", "#dead", "ann", ["ann", "#wolves"]])
-@pytest.mark.parametrize("field", ["to", "audience", "seen_by"])
+@pytest.mark.parametrize("field", ["to", "team", "exclude", "audience", "seen_by"])
 def test_send_fails_if_it_is_given_recipients(field, audience):
     world, run, _, bob = table("ann", "bob")
     run(lambda room, ctx: room.sides.update(ann="#wolves"))
     run(lambda room, ctx: ctx.room().send(text="psst", **{field: audience}))
-    run(lambda room, ctx: ctx.room().send(text="goal", team="#wolves"))
+    run(lambda room, ctx: ctx.room().send(text="goal", scorer="#wolves"))
     assert lines(bob) == ["goal"]
-    assert "write send_to(" in "".join(world.incidents.values())
+    assert "with send_to(" in "".join(world.incidents.values())
 
 
 def test_an_event_goes_to_the_team_as_it_is_at_the_call():
