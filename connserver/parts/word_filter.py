@@ -207,7 +207,8 @@ class _WordList:
             return
         # "!" is a letter in "sh!t" and a separator in "s!h!i!t". Deciding that for each symbol would branch.
         present = _symbols_in(text)
-        for symbols in {frozenset[str](), present.intersection(_SUBSTITUTES), present & self._symbols}:
+        listed = present & self._symbols  # one entry can require the hyphen that is a space in another
+        for symbols in {frozenset[str](), present.intersection(_SUBSTITUTES), listed, listed - {"-"}}:
             letters = _split(text, symbols, reads_disguises=self._reads_disguises)
             word_starts, word_ends = _word_edges(letters)
             for first, letter in enumerate(letters):

@@ -216,6 +216,15 @@ def test_random_text_is_cleaned_and_masked_consistently() -> None:
         assert (WORDS.mask(text) != text) == WORDS.matches(text)
 
 
+def test_an_entry_matches_itself_whatever_else_is_listed() -> None:
+    rng = random.Random(1)
+    separators = ["", " ", "-", "--", ".", "_", "+", "'", "$", "🙂"]
+    for _ in range(300):
+        pieces = ([rng.choice(separators) + rng.choice(["gold", "shop", "7"]) for _ in "123"] for _ in "1234")
+        entries = ["buy" + "".join(each) for each in pieces]
+        assert all(map(WordFilter(entries).matches, entries)), entries
+
+
 def test_the_table_in_the_documentation_is_true() -> None:
     page = (DOCS / "reference/chat.md").read_text(encoding="utf-8")
     rows = re.findall(
