@@ -86,7 +86,7 @@ class Core:
             self.first_partition,
             lambda: any(map(store.count, EXPIRING_KINDS + dispatcher.plugins.kinds.expiring)),
         )
-        self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
+        self.sessions = SessionRegistry(objects, self.stops, resume_window_s, session_max_age_s)
         self.rooms = RoomRegistry(objects, self.scans, self.stops)
         self.rounds = Rounds(objects, self.first_partition)
 

@@ -21,6 +21,7 @@ from partition.features.sessions.session import NO_ROLES, PendingSearch, Session
 from partition.features.sync.grid import View
 from partition.kernel.event_log import EventLog
 from partition.kernel.signals import Signal
+from partition.kernel.stops import Stops
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TURN_BYTES
 from partition.messages.operations import Binding, Departure, Join
@@ -43,10 +44,11 @@ UNNOTICED_LOSS_S = 60.0
 class SessionRegistry:
     """All sessions of a group."""
 
-    def __init__(self, objects: SystemObjects, window_s: float, max_age_s: float) -> None:
+    def __init__(self, objects: SystemObjects, stops: Stops, window_s: float, max_age_s: float) -> None:
         """A session expires `window_s` after a disconnect, or `max_age_s` after its latest login."""
         self.turn = objects.turn
         self._objects = objects
+        self._stops = stops
         self._window_s = window_s
         self.longest_absence_s = window_s + UNNOTICED_LOSS_S
         """How long a client can be unreachable and still resume."""
@@ -79,7 +81,7 @@ class SessionRegistry:
     # --- loading ---
 
     def load(self) -> None:
-        """Load the sessions from the group's objects."""
+        """Load the sessions from the group's objects, and extend their resume windows by the stops."""
         now = self.turn.now
         stored = list(self._objects.all(StoredSession))
         for oid, record in sorted(stored, key=lambda item: item[1].logged_in or now):
@@ -111,6 +113,12 @@ class SessionRegistry:
                 lost=record.place is None if record.lost is None else record.lost,
             )
             self._add(session)
+        for session in self._disconnected.values():  # a shutdown disconnects everybody before it stops us
+            session.expires += self._stops.seconds_since(session.expires - self._window_s)
+        self._sort_disconnected()
+
+    def _sort_disconnected(self) -> None:
+        self._disconnected = dict(sorted(self._disconnected.items(), key=lambda item: item[1].expires))
 
     def _create_caches(self, session: int, *, is_new: bool = True) -> tuple[ReplyCache, EventLog]:
         replies = ReplyCache(self._objects, session, is_new=is_new)
@@ -383,7 +391,7 @@ class SessionRegistry:
         """Shorten the resume window of a disconnected session."""
         if time < session.expires:
             session.expires = time
-            self._disconnected = dict(sorted(self._disconnected.items(), key=lambda item: item[1].expires))
+            self._sort_disconnected()
             self._write(session)
 
     def revoke(self, session: Session) -> None:

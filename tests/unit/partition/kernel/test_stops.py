@@ -125,6 +125,30 @@ def test_a_stop_leaves_the_remaining_time(world, stop_days):
     assert_days_left(world, 6 - len(stop_days))
 
 
+@pytest.mark.parametrize("stops_s", [[61], [130], [DAY_S], [600, 600]], ids=str)
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_shutdown_keeps_a_match_for_the_rest_of_the_resume_window(stops_s, returns):
+    plugin = Plugin("game", "1.0")
+
+    @plugin.room("table", members=(1, 2), wait_s=None)
+    class Table(RoomObject):
+        pass
+
+    world = assembled_world([plugin])
+    ann = world.login("ann")
+    ann.join("table:one")
+    world.drop(ann)  # a shutdown stops the gateways first
+    for seconds in stops_s:
+        world.restart(seconds)
+        world.advance(40)
+    assert world.all("table")
+    if returns:
+        world.resume(ann)
+    world.advance(125)
+    assert bool(world.all("table")) == returns
+    world.check()
+
+
 def test_a_stop_before_the_last_visit_adds_nothing(world):
     world.restart(92 * DAY_S)
     visit(world)

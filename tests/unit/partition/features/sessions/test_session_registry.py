@@ -12,6 +12,7 @@ from connserver.protocol.model import unpack
 from partition.features.sessions.reply_cache import MAX_DIRECT_EVENTS
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import MAX_RESUME_TOKENS, SessionRegistry
+from partition.kernel.stops import Stops
 from partition.objects.store import Store
 from tests.unit.partition.worlds import Kept
 
@@ -36,7 +37,7 @@ class Counting(Store):
 
 
 def sessions_of(kept: Kept) -> SessionRegistry:
-    sessions = SessionRegistry(kept.objects, 120.0, inf)
+    sessions = SessionRegistry(kept.objects, Stops(kept.objects, 0, lambda: False), 120.0, inf)
     sessions.joining.connect(lambda user: None)
     sessions.unbinding.connect(lambda session: None)
     sessions.load()
