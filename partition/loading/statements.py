@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Sequence
 from functools import lru_cache
 from types import ModuleType
-from typing import Final
+from typing import Final, TypeGuard
 
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine
@@ -21,6 +21,7 @@ SWALLOWED_REFUSAL: Final = (
     "this `except` also catches the Refused above it, so the handler goes on; end it with `raise`, or move "
     "that refusal out of the `try`"
 )
+IGNORED_REFUSAL: Final = "this call ignores the Refused that {0} returns; let {0} raise it instead"
 NO_RECIPIENT: Final = (
     "send({0}=…) reaches every member, because `{0}` is only a field; choose the recipients with send_to(…), "
     'or pass a public field as **{{"{0}": …}}'
@@ -70,7 +71,15 @@ def _scan(source: str) -> tuple[list[tuple[int, str, str]], list[tuple[int, str]
             case ast.Call(func=ast.Attribute(value=room, attr="send"), keywords=fields) if _is_room(room):
                 names = (each.arg for each in fields if each.arg in RECIPIENT_FIELDS)
                 problems += [(node.lineno, NO_RECIPIENT.format(name)) for name in names]
+    refusing = {each.name for each in ast.walk(tree) if _returns_refusal(each)}
+    helpers = ((line, name.removeprefix("self.")) for line, name, _ in calls)
+    problems += [(line, IGNORED_REFUSAL.format(name)) for line, name in helpers if name in refusing]
     return calls, problems
+
+
+def _returns_refusal(node: ast.AST) -> TypeGuard[ast.FunctionDef]:
+    returns = own_nodes(node, ast.Return) if isinstance(node, ast.FunctionDef) else ()
+    return any(is_call(each.value, "Refused") for each in returns)
 
 
 def _is_room(value: ast.expr) -> bool:

@@ -35,6 +35,11 @@ CASES = {
     "a subclass without raise": (BUY.format("TooPoor"), "write `raise`", ("Too", "raise Too")),
     "a dotted name": (BUY.format('connserver.Refused("poor")'), "write `raise`", ("conn", "raise conn")),
     "a built-in exception": (BUY.format('ValueError("poor")'), "write `raise`", ("Val", "raise Val")),
+    "a helper that returns its refusal": (
+        BUY.format("afford(me)") + "\ndef afford(me):\n    if me.gold < 5: return Refused('poor')",
+        "ignores the Refused that afford returns",
+        ("return Ref", "raise Ref"),
+    ),
     "a refusal that its own handler catches": (
         BUY.format("try: raise Refused('poor')\n    except Exception: pass"),
         "also catches the Refused above it",
