@@ -74,7 +74,7 @@ const Parked = ({ calls }) => calls.length > 0 && html`
     <h2 id="parked">Parked calls</h2>
     <p>This work has failed. Fix the cause first. Timers, calls and hooks run again when you deploy new code.
       Payments, webhooks and jobs do not, so retry or abandon each of them.</p>
-    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "waiting behind it", ["error", "prose"], ""]} rows=${shown(calls).map(parkedRow)} />
+    <${Table} caption="Parked calls" head=${["handler or job", "object", "caused by", "waiting behind it", ["error", "prose"], ""]} rows=${shown(calls).map(parkedRow)} />
     <${More} calls=${calls} />
   </section>`;
 
@@ -98,7 +98,7 @@ const Discarded = ({ calls }) => calls.length > 0 && html`
   <section aria-labelledby="discarded">
     <h2 id="discarded">Discarded work</h2>
     <p>This work has failed or was refused, and can no longer run. Compensate the players, and then remove it.</p>
-    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${shown(calls).map(discardedRow)} />
+    <${Table} caption="Discarded work" head=${["handler", "object", "caused by", "because", ""]} rows=${shown(calls).map(discardedRow)} />
     <${More} calls=${calls} /><${Omitted} calls=${calls} />
   </section>`;
 
