@@ -138,6 +138,18 @@ def test_only_the_newest_claim_rejoins_after_all_sessions_have_ended(world):
     assert "key" in laptop.call("room.join", room="realm")
 
 
+def test_a_client_rejoins_after_a_restore_and_after_its_reversal(world):
+    join(world)
+    earlier = world.backup()
+    world.advance(5)
+    _, reply = join(world)
+    later = world.backup()
+    for backup in (earlier, later):
+        world.restore(backup)
+        client, reply = join(world, claim=reply["claim"])
+        assert left_reasons(client) == []
+
+
 def test_a_claim_is_erased_with_its_user(world, game):
     game.scripts["erase"] = lambda me, ctx: ctx.erase_user(me)
     (client, _), store = join(world), world._cluster.groups[0].dispatcher.store
