@@ -74,6 +74,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine joins or rejoins its cluster, and needs only this upload's environment.
+    * `expects_no_backups`: the game starts without data, which is a mistake if `copy_to` has its backups.
     * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
     * `provenance`, `follows`: that of this version, and of the one that its plan has found.
     * `machines`: how many the cluster has after the deployment.
@@ -84,6 +85,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     allow_deletion: bool
     allow_harm: bool = False
     is_joining: bool = False
+    expects_no_backups: bool = False
     drops_nodes: bool = False
     replaced_secrets: tuple[str, ...] = ()
     provenance: Provenance | None = None

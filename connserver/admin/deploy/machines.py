@@ -84,7 +84,7 @@ def plan_machines(
     force: bool,
     progress: Progress,
 ) -> Deployment:
-    """Raises ClusterError. `force` discards edits on the servers, and permits a second game for a domain."""
+    """Raises ClusterError. `force` discards edits on the servers, and permits starting over."""
     release = read_release(config, progress.show)
     surveys, failures = _survey_all(servers, config.cluster.name)
     if outage := surveyed_outage(surveys):
@@ -107,8 +107,7 @@ def plan_machines(
     _refuse_partial_restart([plans[name] for name in roles.members], roles)
     first = plans[roles.members[0]]
     domain = _look_up_domain(first, servers, surveys)
-    is_new_game = not (first.server.has_data or first.server.command or backup)
-    if is_new_game and domain and not force:
+    if first.is_new_game and domain and not force:
         _refuse_second_game(domain)
     network = Network({})
     if roles.newcomers or roles.moved:

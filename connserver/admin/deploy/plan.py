@@ -63,6 +63,7 @@ class Plan:
     * `groups`, `initial_groups`: the number of partition groups, now and at the first start.
     * `changes_settings`: whether the developer's part of cluster.toml differs from the server's.
     * `is_joining`: the machine gets only its environment, and the game from the cluster.
+    * `may_start_over`: it may become an empty game although `copy_to` has backups.
     * `replaced_secrets`: those of the server that the operator wants overwritten.
     * `machines`: how many the cluster has after the deployment.
     """
@@ -82,6 +83,7 @@ class Plan:
     changes_settings: bool
     is_joining: bool
     provenance: Provenance
+    may_start_over: bool = False
     replaced_secrets: tuple[str, ...] = ()
     machines: int = 1
 
@@ -123,6 +125,11 @@ class Plan:
         if self.files.compiled:
             packages.append("g++")
         return packages
+
+    @property
+    def is_new_game(self) -> bool:
+        """Whether the game would start without data."""
+        return not (self.server.has_data or self.server.command or self.backup)
 
     @property
     def drops_nodes(self) -> bool:
@@ -186,6 +193,7 @@ def plan_machine(
         changes_settings=settings_digest(release.settings) != settings_digest(found.settings),
         is_joining=is_joining,
         provenance=release.provenance,
+        may_start_over=force,
     )
 
 

@@ -257,6 +257,7 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         allow_deletion=allow_deletion,
         allow_harm=allow_harm,
         is_joining=plan.is_joining,
+        expects_no_backups=plan.is_new_game and not plan.may_start_over,
         drops_nodes=plan.drops_nodes,
         replaced_secrets=replaced,
         provenance=plan.provenance,

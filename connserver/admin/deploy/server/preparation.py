@@ -20,6 +20,7 @@ from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
 from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
+from connserver.admin.deploy.server.remote_check import refuse_existing_backups
 from connserver.admin.deploy.server.restoring import plan_backup, receive_backup
 from connserver.admin.deploy.server.steps import begin_update, service_of
 from connserver.admin.deploy.wheel import locked_versions
@@ -59,6 +60,8 @@ def prepare(game: GameDirectory) -> Facts | None:
     with game.with_own_files():
         commands.run("check", "--production", omit=[FEW_MACHINES] if game.manifest.machines >= 3 else [])
         deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
+        if game.manifest.expects_no_backups:
+            refuse_existing_backups(load_for_other_host(game.staged / SETTINGS))
         if restore:
             plan_backup(game, restore)
     if deletions and not game.manifest.allow_deletion:

@@ -1,6 +1,7 @@
-"""Tests `copy_to` in a process with the account and the environment variables of the running service.
+"""Checks `copy_to` from the server.
 
-That follows the update, so that an outage of the remote delays no urgent fix.
+The test has the account and the environment variables of the running service. It follows the update, so that
+an outage of the remote delays no urgent fix.
 """
 
 from __future__ import annotations
@@ -13,17 +14,34 @@ from typing import Final
 
 import psutil
 
+from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.job.uploads import wants_increments
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.copies import is_copy
 from connserver.admin.deploy.offsite import try_destination
 from connserver.config import ClusterConfig, Locations, load_cluster
-from connserver.errors import ConnServerError
+from connserver.errors import ClusterError, ConnServerError
 from connserver.storage.lock import LOCK_FILE, holder
 from connserver.util.accounts import acting_as
 from connserver.util.quantities import counted
 
 TIMEOUT_S: Final = 90
+
+
+def refuse_existing_backups(config: ClusterConfig) -> None:
+    """Raise ClusterError if the remote has backups of this game, because its owner may have lost a server."""
+    if not (location := config.backup.copy_to):
+        return
+    print(f"Looking for earlier backups in {location}")
+    try:
+        names = RemoteCopy(config.backup, config.file.parent, pins_first_key=False).list_sizes(timeout_s=30)
+    except ClusterError, subprocess.TimeoutExpired:  # the first backup reports that
+        return
+    if Catalog.of(names, config.cluster.name).fulls:
+        raise ClusterError(
+            f"{location} has backups of {config.cluster.name}, and this would start it without their data. "
+            f"To continue that game, pass --from {location}; to start over, pass --force"
+        )
 
 
 def remote_problem(config: ClusterConfig) -> str:
