@@ -24,6 +24,7 @@ from partition.features.rooms.stored_form import StoredRoom
 from partition.features.sessions.newcomers import Newcomers
 from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.replies import ReplySender
+from partition.features.sessions.session import StoredSession
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sessions.user_hooks import UserHooks
 from partition.features.states import States
@@ -48,7 +49,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.objects.schema.kinds import TIMER
 from partition.objects.store import Store
 
-EXPIRING_KINDS: Final = (TIMER, StoredRoom.KIND, StoredInstance.KIND, EXPIRING)
+EXPIRING_KINDS: Final = (TIMER, StoredSession.KIND, StoredRoom.KIND, StoredInstance.KIND, EXPIRING)
 
 
 class Core:
