@@ -82,7 +82,7 @@ def cpu_s() -> float:
 if __name__ == "__main__":
     os.chdir(ROOT)
     path = ROOT / "tests/left_to_ci.txt"
-    path.unlink(missing_ok=True)
+    path.write_text(HEADER, encoding="utf-8")
     costs = Costs()
     if pytest.main(["-n0"], plugins=[costs]):
         sys.exit(f"tests have failed; restore {path} with Git")
