@@ -11,7 +11,7 @@ from connserver.admin.plugins.change import running_plugins
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.admin.undo.plan import Plan
 from connserver.cluster.messages import Image
-from connserver.errors import ClusterError, StalePlan, StateChanged
+from connserver.errors import StalePlan, StateChanged
 from connserver.world.maps.chunks import read_changes
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.cluster.history import History
@@ -44,16 +44,21 @@ class Undo(Feature):
     def user(self, turn: Turn) -> None:
         since = self._since(turn)
         self.run.scripts.sleep(0.5)
-        for attempts_left in reversed(range(ATTEMPTS)):
-            try:
-                undo = self._execute(prepare_undo(self.admin, turn.player.name, since, counters=COUNTERS))
-                break
-            except ClusterError as error:
-                if not attempts_left or not isinstance(error, StalePlan | StateChanged):
-                    raise
+        undo, plan = self._undo_user(turn.player.name, since)
+        if any("went on after the plan" in text for text in plan.remaining):  # the advice is to repeat it
+            self._undo_user(turn.player.name, since)
         if turn.dice % 3 == 0:
             self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
         changes.user_history(self.admin, turn.player.name, limit=5)
+
+    def _undo_user(self, name: str, since: str, attempts: int = ATTEMPTS) -> tuple[UUID, Plan]:
+        try:
+            plan = prepare_undo(self.admin, name, since, counters=COUNTERS)
+            return self._execute(plan), plan
+        except StalePlan, StateChanged:
+            if attempts == 1:
+                raise
+            return self._undo_user(name, since, attempts - 1)
 
     @action(0.3, blocks=True)
     def area(self, turn: Turn) -> None:
