@@ -221,7 +221,9 @@ class PrimaryHarness:
                 uncommitted_bytes=lambda: self.worker.queue.bytes,
             ),
         )
-        self.group.set_time(1000.0)
+        if backup is not None:
+            self.loop.now += 1  # a successor starts later
+        self.group.set_time(1000.0 + self.loop.now)
         self.group.load()
         receipts = Receipts(self.backup.retained)
         self.worker = Primary(
