@@ -133,7 +133,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--rows", type=int, default=1_000_000, metavar="N")
     parser.add_argument("--seed", type=int, default=1, metavar="S")
     parser.add_argument("--groups", type=int, default=4, metavar="G")
-    parser.add_argument("--durability", choices=("process", "power"), default="process")
+    parser.add_argument("--durability", choices=("process", "power"), default="power")
     parser.add_argument("--reads", choices=("lease", "quorum"), default="lease")
     parser.add_argument("--workload", action="append", choices=sorted([*WORKLOADS, "trade"]))
     parser.add_argument("--kills", type=int, default=ROUND, metavar="N")

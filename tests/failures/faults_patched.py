@@ -170,7 +170,7 @@ class HighWater(Stop):
 
 
 class StalledDisk(Fault):
-    """Stalls the disk of the primary's node, while the event loop writes to it."""
+    """Stalls the disk of the primary's node. In `process` mode, that blocks its event loop."""
 
     name = "stalled-disk"
     needs_tampering = True
@@ -198,7 +198,9 @@ class StalledDisk(Fault):
 
     def why_ineffective(self, world: World) -> str:
         waited = _tampering(world).stalled(self._node)[self._before :]
-        return "" if b"l" in waited else f"the event loop did not wait for the disk, only: {waited!r}"
+        is_process_mode = 'durability = "process"' in world.file.read_text()
+        writer = b"l" if is_process_mode else b"t"
+        return "" if writer in waited else f"no write of the type {writer!r} waited for the disk: {waited!r}"
 
 
 class StalledBackupDisk(StalledDisk):

@@ -74,12 +74,20 @@ def equal_logs(world: World) -> bool:
     return rows == [("normal", 0)] * (3 * world.groups)
 
 
-def test_other_nodes_take_over_if_a_disk_stalls(world: World) -> None:
-    """The event loop waits for the disk, so the node is silent. That lasts until all clients are served."""
+def stall_disk(world: World) -> int:
+    """Stall the primary's disk until all clients are served, and return the number of failovers."""
     fault = faults_patched.StalledDisk()
     fault.until_served = True
-    result = holds(world, fault)
-    assert result.failovers >= 1, result.row()
+    return holds(world, fault).failovers
+
+
+def test_clients_are_served_while_a_disk_stalls(world: World) -> None:
+    stall_disk(world)
+
+
+def test_other_nodes_take_over_if_a_disk_stalls_the_event_loop() -> None:
+    with tampered_world(more=f'{PATIENT}durability = "process"\n') as world:
+        assert stall_disk(world.up()) >= 1
 
 
 @pytest.mark.parametrize(
