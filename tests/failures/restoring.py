@@ -41,7 +41,7 @@ def restored(world: World, file: Path) -> Iterator[World]:
         config_text.partition("[[nodes]]")[0] + NODE.format(address=address, port=GATEWAY_PORT)
     )
     create_secret_file(find_secret_file(cluster, {}), ["a-secret-of-the-restored-cluster"])
-    node = Node("n1", address, folder, cluster, [], ("connserver.cli",))
+    node = Node("n1", address, folder, cluster, [], ("connserver.cli",), {"CS_RUNS_AS": "production"})
     restored_world = World(folder, world.groups, world.network, world.database, {"n1": node})
     with psycopg.connect(world.database.dsn, autocommit=True) as connection:
         connection.execute(f'CREATE DATABASE "{name}"')
