@@ -86,7 +86,7 @@ class Scene:
             assert isinstance(process.node, WholeNode)
             next(seat for seat in process.node.seats.values() if seat.process is process).replace("killed")
 
-        self.failpoints.kill_before("primary._release: _streams.outputs", kill)
+        self.failpoints.kill_before("primary._release: streams.outputs", kill)
 
     def stall(self, worker: Process, *, both_ways: bool = False) -> None:
         """Stall the connections from a worker to its gateways."""

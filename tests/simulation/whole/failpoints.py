@@ -36,12 +36,12 @@ FOLDER = Path(partition.__file__).parent
 
 CALLS = (
     ("_log", "submit"), ("_log", "request_barrier"), ("queue", "submit"), ("queue", "committed"),
-    ("queue", "barrier_passed"), ("_streams", "outputs"), ("_streams", "outbox_acked"),
-    ("_streams", "start_confirming"), ("_retained", "add"), ("retained", "add"), ("_archive", "add"),
+    ("queue", "barrier_passed"), ("streams", "outputs"), ("streams", "outbox_acked"),
+    ("streams", "start_confirming"), ("_retained", "add"), ("retained", "add"), ("_archive", "add"),
     ("outbox", "confirmed"), ("outbox", "skip_forgotten"), ("_outbox", "synchronize"), ("_outbox", "accept"),
     ("_outbox", "send"), ("_intake", "requests"), ("_intake", "outbox_messages"), ("primary", "committed"),
     ("primary", "barrier_passed"), ("delivery", "send"), ("stream", "send"), ("duplex", "send"),
-    ("_duplex", "send"), ("self", "_on_confirmed"), ("backup", "deliver"),
+    ("_duplex", "send"), ("self", "_on_confirmed"), ("backup", "deliver"), ("_streams", "outputs"),
 )  # fmt: skip
 """The receivers and methods that count as effects, as they are written in the source."""
 

@@ -40,8 +40,8 @@ AFTER_S = 0.25
 """How long after its reply a trade is still acknowledging and deleting its outbox messages."""
 
 NOT_OF_A_TRADE = {
-    "primary.receive: _streams.outputs": "the log takes nothing for a long time, and clients are refused",
-    "primary._end_loop_turn: _streams.outputs": "fast fields while a commit is late, as in the swarm",
+    "primary.receive: streams.outputs": "the log takes nothing for a long time, and clients are refused",
+    "primary._end_loop_turn: streams.outputs": "fast fields while a commit is late, as in the swarm",
     "split.learn: _outbox.send": "the other group was split",
     "call_routing.send_after_commit: _outbox.send": "a method with `after_commit`",
     "call_routing._move_local_to_outbox: _outbox.send": "local operations that outlast their turn",
