@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 TABLE = """
          restore  undo     erase    reload   split    remove   apply    move     recover  reset
 restore  refuses  acts     acts     acts     asks     acts     acts     acts     refuses  refuses
-undo     acts     refuses  acts     acts     acts     acts     acts     refuses  acts     acts
+undo     acts     refuses  acts     acts     acts     acts     acts     refuses  acts     refuses
 erase    asks     acts     acts     acts     asks     acts     acts     acts     asks     asks
 reload   asks     acts     acts     acts     acts     acts     acts     acts     acts     acts
 split    acts     acts     acts     acts     acts     acts     acts     acts     acts     acts
