@@ -373,7 +373,7 @@ class Recovery(ViewChange):
         """Handle a message that only a replica of an open group can have sent."""
         if self.coordinator == self.me:
             # the same era was also begun on another node, which found a majority for its own log
-            self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, self.era))
+            self._report_discarded_log(self.era)
             self.lose_log(self.era, self.placement)
         elif not self.form_write:
             self.write(Opened(self.group), sync=True)
@@ -483,11 +483,16 @@ class Recovery(ViewChange):
     def end_era(self, era: int) -> None:
         """Discard the log, because `recover` has started a new era on another node."""
         self.host.count("eras_ended")
-        if self.log.head not in (0, split_base_op(self.group)):  # the heads of a log that was never used
-            self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, era))
+        self._report_discarded_log(era)
         self._discard_log(era, Status.BLANK)
         self.write(Blank(self.group, era, self.placement), sync=True)
         self.mark()
+
+    def _report_discarded_log(self, by_era: int) -> None:
+        """An unused log is no loss: that of a new group, or one that has just begun from the archive."""
+        has_just_begun = self.status is Status.FORMING and self.log.head == self.log.base
+        if not has_just_begun and self.log.head not in (0, split_base_op(self.group)):
+            self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, by_era))
 
     def _discard_log(self, era: int, status: Status) -> None:
         """Forget the log, the view and the round's answers, in memory only. The caller writes the record."""

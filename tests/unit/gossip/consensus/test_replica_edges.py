@@ -203,6 +203,25 @@ def test_the_loser_of_two_simultaneous_recoveries_reports_its_dropped_log() -> N
     assert stage.effects_of("n1", LogDiscarded) == [LogDiscarded(GROUP, 2, 1, 2)]
 
 
+@pytest.mark.parametrize("winning_era", [2, 3])
+def test_the_loser_of_two_starts_from_the_archive_reports_nothing(winning_era: int) -> None:
+    """After a restore, both the supervisor and a split group's own primary start that group."""
+    stage = formed()
+    for name in NAMES:
+        stage.isolate(name)
+    stage.run(600)
+    assert stage.begin_era("n1", base=22) == ""
+    replica = stage.replica("n1")
+    if winning_era == replica.era:
+        replica.opened_by("n2")
+    else:
+        replica.end_era(winning_era)
+    stage.sets["n1"].mark(GROUP)
+    stage.run(10)
+    assert replica.log.head == 0
+    assert not stage.effects_of("n1", LogDiscarded)
+
+
 @pytest.mark.parametrize("entries", [0, 1])
 def test_the_log_of_a_split_group_is_reported_as_discarded_only_if_it_was_used(entries: int) -> None:
     """After a restore, the group starts with an empty log, which the archive's era then replaces."""
