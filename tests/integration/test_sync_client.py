@@ -13,6 +13,7 @@ from tests.support.cluster import Cluster, wait_for
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # the client has a thread
 def test_calls_from_threads_and_after_a_fork(cluster: Cluster) -> None:
     wait_for("a call to succeed", cluster.serves)
     gateways = [f"{host}:{port}" for host, port in cluster.gateways]
