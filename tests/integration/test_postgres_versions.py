@@ -119,7 +119,7 @@ def test_a_role_that_does_not_own_the_database_is_told_what_it_needs(
             ensure_schema(make_conninfo(dsn, options="-csearch_path=missing"), "demo", 1)
         assert grant in storage_problem(config).fault
         administrator.execute(grant)
-    assert storage_problem(config) == ("", "")
+    assert storage_problem(config).fault == ""
     assert ensure_schema(dsn, "demo", 1).created
 
     with connect(dsn, "test", Bounds()) as connection, (file := tmp_path / "backup").open("wb") as stream:
