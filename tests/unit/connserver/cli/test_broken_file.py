@@ -131,7 +131,16 @@ def test_the_logs_of_a_stopped_cluster_are_shown(options) -> None:
     assert "a-7" in result.stdout and "is broken" in result.stderr
 
 
-@pytest.mark.parametrize("command", [["up"], ["up", "--detach"], ["dev"], ["service", "install"], ["reset"]])
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["up"],
+        ["up", "--detach"],
+        ["dev"],
+        pytest.param(["service", "install"], marks=pytest.mark.linux("installs a systemd service")),
+        ["reset"],
+    ],
+)
 def test_a_copy_does_not_take_the_data_of_the_original(command, running, monkeypatch) -> None:
     start(locks=running)
     original = load_cluster(FILE)
