@@ -35,7 +35,8 @@ SCORE = """Number([...document.getElementById("scores").children]
 BLOCKING_HANDLER = """
 @plugin.method("game.wait")
 def wait(ctx, me):
-    __import__("threading").Event().wait()
+    ours, theirs = __import__("socket").socketpair()
+    ours.recv(1)
 """
 PORTABLE_TESTS = (
     "tests/smoke",

@@ -33,7 +33,7 @@ def boot_id() -> str:
 class IntervalTimer:
     """Interrupts the main thread periodically, from another thread.
 
-    That ends computations and `time.sleep`, but not a wait for a lock or a socket. The handler then runs
+    That ends computations, `time.sleep` and waits for locks, but not for sockets. The handler then runs
     after the wait, and learns how many alarms it has missed.
     """
 
