@@ -188,6 +188,7 @@ class Ledger:
         if entry is None:
             self.ended.emit(oid)
             return
+        self._last_time = max(self._last_time, entry.at)  # a former primary's clock may have been ahead
         if entry.state == "pending":
             self.pending[oid] = None
         if entry.shown_state not in UNFINISHED_STATES:

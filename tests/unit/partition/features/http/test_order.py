@@ -115,6 +115,20 @@ REMEDIES: dict[str, Callable[[Shop], object]] = {
 }
 
 
+def test_a_refund_waits_although_the_next_primarys_clock_is_behind() -> None:
+    shop = Shop()
+    start = shop.world.now
+    shop.world.advance(0.5)
+    shop.broken.add("paid")
+    assert shop.send("paid") == 403
+    shop.world._cluster.now = start
+    shop.world.restart(0)
+    assert shop.send("refunded") == 503
+    shop.broken.clear()
+    shop.send("paid")
+    shop.assert_delivered(["paid", "refunded"])
+
+
 @pytest.mark.parametrize("has_steps", [False, True])
 @pytest.mark.parametrize("remedy", REMEDIES)
 def test_the_success_of_a_payment_releases_those_behind_it(remedy: str, has_steps: bool) -> None:
