@@ -107,6 +107,8 @@ class Blanking:
 
 def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
     """Whether an entry belongs to a player who took the login name after an erasure that is repeated."""
+    if entry.state == "applied" and not entry.is_payment:
+        return False  # the restored game has made this decision about the former player
     is_replay = erasure.state == "running" or entry.state == "pending"
     # A backup's unfinished erasure also meets the payments that have failed since it ended.
     is_undelivered = entry.is_payment and entry.state in OWED_STATES and not entry.has_begun

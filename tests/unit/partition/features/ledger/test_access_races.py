@@ -4,12 +4,16 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver import Context, Object, Plugin, Ref
+from connserver.admin.players.privacy import erase_user
 from connserver.cluster.admin_api.objects import CallMethod, RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser
 from connserver.errors import Retryable
 from connserver.parts.mentions import is_pseudonym
 from connserver.parts.moderation.penalties import Penalties
 from connserver.protocol.names import JUDGE
+from connserver.testing import TestWorld
+from tests.support.operator import operator
 from tests.unit.partition.features.ledger.game import Shop, ban, login
 
 
@@ -136,3 +140,36 @@ def test_a_ban_that_a_backup_has_in_flight_does_not_undo_a_later_pardon() -> Non
         shop.world.restore(backup)
         shop.world.advance(5)
         assert login(shop, "bob") == "ok"
+
+
+def test_a_repeated_erasure_removes_a_decision_that_the_backup_had_in_flight() -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("player", user=True)
+    class Player(Object):
+        rank: str = ""
+
+    @plugin.internal
+    def set_rank(ctx: Context, me: Player, rank: str) -> None:
+        me.rank = rank
+        ctx.record("access", "rank", set_rank, rank=rank)
+
+    @plugin.method("game.promote")
+    def promote(ctx: Context, me: Player, other: Ref[Player]) -> None:
+        ctx.call(other, set_rank, rank="captain")
+
+    world = TestWorld([plugin], groups=3)
+    bob = world.login("bob")
+    ann = world.login("ann", apart_from=bob)
+    with world.hold(bob.group):
+        ann.start("game.promote", other=bob.oid)
+        before = world.backup()
+    world.advance(1)
+    erase_user(operator(world), "bob")
+    world.login("bob")
+    after = world.backup()
+    for backup in (before, after):
+        world.advance(1)
+        world.restore(backup)
+        world.login("bob")
+        assert world.fields("user:bob")["rank"] == ""
