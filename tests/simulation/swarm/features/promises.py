@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.trades import pick_holder
+from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.stored import Fields, Stored
 
 PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".gift", ".job", ".errand", ".sweep")
@@ -64,12 +65,15 @@ class Promises(Feature):
         key = message["key"]
         tickets = stored.tickets
         ends = tickets[f"{key}.end"]
+        undo = self.run.feature(Undo)
         if tickets[key] and not ends:
             lost = [each.get("shown_arguments", "").split(", ") for each in stored.all("cs.discarded")]
             is_listed = any(f"dice={message['dice']}" in arguments for arguments in lost)
             require(is_listed, "promised work is lost in silence", message)
             may_be_lost = message["msg"] in MAY_BE_LISTED or message.get("to") in erased
             require(may_be_lost, "promised work is discarded", message)
+        elif key in undo.tickets and f"{key}.end" in undo.kept:  # it ran between the plan and the undo
+            require(ends <= 1, "work is unasked", message, ends)
         else:
             require(tickets[key] == ends, "work is unasked", message, tickets[key])
         if message["msg"] == "promises.sweep" and tickets[f"{key}.complete"]:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 from connserver.admin import changes
+from connserver.admin.history.change import Change
 from connserver.admin.plugins.change import running_plugins
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.admin.undo.plan import Plan
@@ -30,12 +31,24 @@ def _tickets_in(image: Image | None) -> Counter[str]:
     return Counter(fields_of(image).get("tickets"))
 
 
+def _stamped_by(changes: list[Change]) -> Counter[str]:
+    stamped = Counter[str]()
+    for change in changes:
+        stamped.update(_tickets_in(change.after))
+        stamped.subtract(_tickets_in(change.before))
+    return +stamped
+
+
 class Undo(Feature):
-    """`tickets` has those that an undo may have removed, which the other oracles then do not expect."""
+    """`tickets` has those that an undo may have removed, which the other oracles then do not expect.
+
+    `kept` has those of the actions that a repeated plan has listed as staying.
+    """
 
     def __init__(self, run) -> None:
         super().__init__(run)
         self.tickets: set[str] = set()
+        self.kept: set[str] = set()
 
     def patches(self) -> list[Patch]:
         return History(self.world).patches() if self.has_steps else []
@@ -46,7 +59,9 @@ class Undo(Feature):
         self.run.scripts.sleep(0.5)
         undo, plan = self._undo_user(turn.player.name, since)
         if any("went on after the plan" in text for text in plan.remaining):  # the advice is to repeat it
-            self._undo_user(turn.player.name, since)
+            _, repeated = self._undo_user(turn.player.name, since)
+            for kept in repeated.stays:
+                self.kept.update(_stamped_by(kept.changes))
         if turn.dice % 3 == 0:
             self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
         changes.user_history(self.admin, turn.player.name, limit=5)
@@ -79,12 +94,9 @@ class Undo(Feature):
 
     def _execute(self, plan: Plan) -> UUID:
         for undone in plan.undone:
-            stamped = Counter[str]()
-            for change in undone:
-                stamped.update(_tickets_in(change.after))
-                stamped.subtract(_tickets_in(change.before))
-            self.tickets.update(+stamped)
-            self.world.note(f"UNDOING {[(change.called, change.kind) for change in undone]} {[*+stamped]}")
+            stamped = _stamped_by(undone)
+            self.tickets.update(stamped)
+            self.world.note(f"UNDOING {[(change.called, change.kind) for change in undone]} {[*stamped]}")
         undo = run_undo(self.admin, plan=plan)
         self.world.coverage["undone_actions"] += len(plan.undone)
         return undo

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import cycle
 from typing import Any
 
@@ -166,8 +167,15 @@ class Updates(Feature):
     def _deploy(
         self, player: Player, version: str, groups: str = "all", show: Callable[[str], None] = ignore
     ) -> None:
+        reload = partial(reload_plugin, self.admin, PLUGIN, str(folder_of(version)), groups, show=show)
         with self._accepted(player, f"reload {version} in {groups}"):
-            reload_plugin(self.admin, PLUGIN, str(folder_of(version)), groups, show=show)
+            try:
+                reload()
+            except ClusterError as error:
+                if "let moving entities arrive, and try again" not in str(error):
+                    raise
+                self.run.scripts.sleep(1)
+                reload()
 
     def _roll_back(self, player: Player) -> None:
         """End a canary, or else return to the previous version, which after a rollback is the newer one."""
