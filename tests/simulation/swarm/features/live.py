@@ -4,18 +4,31 @@ from __future__ import annotations
 
 from connserver.admin import objects
 from connserver.admin.plugins import plugin_secrets
+from connserver.plugin import secrets
 from partition.features import state_events
+from partition.process import promotion
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.stored import Stored
+from tests.simulation.whole.processes import Process
 
 STATE = "live:live"
 
 
 class Live(Feature):
+    def __init__(self, run) -> None:
+        super().__init__(run)
+        self._secrets: dict[str, secrets.SecretSource] = {}
+        """By worker, because real workers do not share the module's variable."""
+
     def patches(self) -> list[Patch]:
-        return [(state_events, "GAME_STATE_EVENTS_PER_S", 20), (state_events, "BURST_S", 0.0)]
+        return [
+            (state_events, "GAME_STATE_EVENTS_PER_S", 20),
+            (state_events, "BURST_S", 0.0),
+            (promotion, "use_secrets", lambda source: self._secrets.update({Process.current.name: source})),
+            (secrets, "_source", lambda name: self._secrets[Process.current.name](name)),
+        ]
 
     @action(6)
     def bet(self, turn: Turn) -> None:
