@@ -93,6 +93,17 @@ class Parked(msgspec.Struct):
     is_partial: bool = False
     failure: Failure | None = None
 
+    def result_for(self, continuation: int) -> Return:
+        """Return the result as it has arrived."""
+        return Return(
+            continuation=continuation,
+            value=self.value,
+            error=self.error,
+            is_body=self.is_body,
+            unchanged=self.unchanged,
+            is_partial=self.is_partial,
+        )
+
 
 class Continuation(StoredRecord):
     """The stored callback that awaits a call's result.
@@ -170,14 +181,6 @@ class Calls:
                 self._interrupt_held(oid, record)
 
     def _restore_failed(self, oid: int, record: Continuation, failed: Parked) -> None:
-        result = Return(
-            continuation=oid,
-            value=failed.value,
-            error=failed.error,
-            is_body=failed.is_body,
-            unchanged=failed.unchanged,
-            is_partial=failed.is_partial,
-        )
         failure = failed.failure
         if failure is None:
             # It was parked without its failure. The count of 0 leaves its retry to an operator.
@@ -190,7 +193,7 @@ class Calls:
                 count=0,
                 is_parked=True,
             )
-        self._executor.retries.restore(_Then(oid, self, record, result, 0), failure)
+        self._executor.retries.restore(_Then(oid, self, record, failed.result_for(oid), 0), failure)
 
     def _interrupt_held(self, oid: int, record: Continuation) -> None:
         """End what has awaited work in the former primary's memory; see `hold`."""
@@ -229,9 +232,9 @@ class Calls:
             return
         self._objects.put(oid, record.without_then(error))
         if record.parked is not None:
-            # Its result has already arrived, so no other `Return` would answer the question.
+            # No other `Return` would answer the question, whose retry must know if the call has committed.
             self._executor.retries.forget(oid)
-            self._router.send(oid, Return(oid, None, error))
+            self._router.send(oid, record.parked.result_for(oid))
 
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
