@@ -100,7 +100,7 @@ class Blanking:
 
     def _revoke(self, oid: int, decision: Entry) -> None:
         """Leave an empty entry, so that a restore does not take an older version for a later fact."""
-        at = self._ledger.next_time(decision)
+        at = self._ledger.next_time(oid, decision)
         expires = self._outcomes.now + DETAILS_RETENTION_S
         self._ledger.put(oid, Entry(key=decision.key, at=at, type="access", state="erased", expires=expires))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from math import inf, nextafter
 from typing import ClassVar, Final
 
@@ -40,6 +40,8 @@ SCAN_INTERVAL_S: Final = 86_400.0
 FIRST_SCAN_S: Final = 3_600.0
 OVERDUE_S: Final = 25.0
 """When to list an entry whose replay still owes steps. That precedes the end of a replay's patience."""
+MAX_AHEAD_S: Final = 86_400.0
+"""New entries do not follow a finished one that is further ahead, so a wrong year does not misdate them."""
 LASTING_RESPONSE_BYTES: Final = 256
 """A response up to this size is kept with its key, because some providers expect a certain text."""
 
@@ -68,6 +70,8 @@ class Ledger:
         self._router = router
         self._stops = stops
         self._last_time = 0.0
+        self._latest_times: dict[int, float] = {}
+        """The time of the latest entry in each partition that has got one from this primary."""
         self._last_scanned_id = 0
         self._due = inf
 
@@ -83,10 +87,25 @@ class Ledger:
         if self._store.count(EXPIRING):
             self._due = self.now + FIRST_SCAN_S
 
-    def next_time(self, former: Entry | None = None) -> float:
-        """Return the time for a new entry. It ascends even within a turn, or if the clock is set back."""
-        self._last_time = max(self.now, nextafter(self._last_time, inf))
-        return max(self._last_time, nextafter(former.at, inf)) if former else self._last_time
+    def next_time(self, oid: int, former: Entry | None = None) -> float:
+        """Return the time for a new entry in the partition of `oid`.
+
+        Times ascend even within a turn. The clock of a former primary may have been ahead, so the entry also
+        follows those of its partition, which has all others about its object.
+        """
+        time = self._last_time = max(self.now, nextafter(self._last_time, inf))
+        if former is not None:
+            time = max(time, nextafter(former.at, inf))
+        if self._router.is_local(oid):
+            partition = partition_of(oid)
+            latest = self._latest_times.get(partition) or self._find_latest_time(partition)
+            time = self._latest_times[partition] = max(time, nextafter(latest, inf))
+        return time
+
+    def _find_latest_time(self, partition: int) -> float:
+        entries = (entry for _, entry in self._entries_in(partition, [OPEN, EXPIRING]))
+        limit = self.now + MAX_AHEAD_S
+        return max((entry.at for entry in entries if entry.is_open or entry.at < limit), default=0.0)
 
     def get(self, oid: int) -> Entry | None:
         """Return the entry with this id."""
@@ -105,9 +124,12 @@ class Ledger:
 
     def entries_of(self, target: int, kinds: Iterable[str] = KINDS) -> list[tuple[int, Entry]]:
         """Return the entries that concern an object, with their ids."""
-        oids = (oid for kind in kinds for oid in self._store.ids_in(kind, partition_of(target)))
-        entries = entries_in(map(self._store.image, oids))
+        entries = self._entries_in(partition_of(target), kinds)
         return [(oid, entry) for oid, entry in entries if entry.target == target]
+
+    def _entries_in(self, partition: int, kinds: Iterable[str]) -> Iterator[tuple[int, Entry]]:
+        oids = (oid for kind in kinds for oid in self._store.ids_in(kind, partition))
+        return entries_in(map(self._store.image, oids))
 
     def open_entries_of(self, target: int) -> list[Entry]:
         """Return the entries about an object that have yet to be applied."""
@@ -188,7 +210,8 @@ class Ledger:
         if entry is None:
             self.ended.emit(oid)
             return
-        self._last_time = max(self._last_time, entry.at)  # a former primary's clock may have been ahead
+        if entry.at > self._latest_times.get(partition_of(oid), inf):  # another group has dated it
+            self._latest_times[partition_of(oid)] = entry.at
         if entry.state == "pending":
             self.pending[oid] = None
         if entry.shown_state not in UNFINISHED_STATES:

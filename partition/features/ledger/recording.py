@@ -92,7 +92,8 @@ class Recording:
         """Keep the other steps of a payment that has been recorded from being listed for a credit by hand."""
         slot = slot_of_fact(partition_of(user), user, "payment", reference_of(payment_id))
         expires = self._outcomes.now + DETAILS_RETENTION_S
-        withdrawn = Entry(key=0, at=self._ledger.next_time(), type="access", state="erased", expires=expires)
+        at = self._ledger.next_time(slot.first)
+        withdrawn = Entry(key=0, at=at, type="access", state="erased", expires=expires)
         self._ledger.place(slot, withdrawn, is_recorded=True)
 
     def _add_anywhere(self, partition: int, entry: Entry) -> None:
@@ -101,7 +102,7 @@ class Recording:
         if self._router.is_local(slot.first):
             self._add(slot, entry)
         else:
-            self._ledger.place(slot, replace(entry, at=self._ledger.next_time()), is_recorded=True)
+            self._ledger.place(slot, replace(entry, at=self._ledger.next_time(slot.first)), is_recorded=True)
 
     def _add(self, slot: Slot, entry: Entry) -> None:
         """Store an entry in this group as applied, and fill in its `key` and `at`."""
@@ -113,7 +114,7 @@ class Recording:
         is_replayed = former is not None and former.state in UNFINISHED_STATES
         if is_replayed and entry.source != OPERATOR:
             return  # restored calls and timers act on the past, and must not displace a later decision
-        ledger.succeed(oid, within_limit(replace(entry, key=slot.key, at=ledger.next_time(former))))
+        ledger.succeed(oid, within_limit(replace(entry, key=slot.key, at=ledger.next_time(oid, former))))
 
     def _add_again(self, oid: int, former: Entry, payment: Entry) -> None:
         if not former.is_payment:

@@ -90,6 +90,15 @@ class Shop:
         assert sorted(row.waiting for row in self.world.parked) in ([0, 0, 2], [0, 0, 0] * self.has_steps)
         self.broken.clear()
 
+    def pay_with_clock_ahead(self, seconds: float) -> None:
+        """Deliver the payment, and then continue with a primary whose clock is right."""
+        start = self.world.now
+        self.world.advance(seconds)
+        assert self.send("paid") == 204
+        self.world._cluster.now = start
+        for group in range(3):
+            self.world.restart(group)
+
     def row(self, event: str) -> str:
         """Return the ID of a parked event, or of the only parked `then`."""
         rows = [row for row in self.world.parked if f"key='{event}'" in row.arguments]
@@ -127,6 +136,25 @@ def test_a_refund_waits_although_the_next_primarys_clock_is_behind() -> None:
     shop.broken.clear()
     shop.send("paid")
     shop.assert_delivered(["paid", "refunded"])
+
+
+@pytest.mark.parametrize("ahead_s", [0.5, 7200])
+def test_a_restore_repeats_a_refund_last_although_the_clock_has_gone_back(ahead_s: float) -> None:
+    shop = Shop()
+    shop.pay_with_clock_ahead(ahead_s)
+    assert shop.send("refunded") == 204
+    shop.assert_delivered(["paid", "refunded"])
+
+
+@pytest.mark.parametrize(("ahead_s", "player"), [(7200, "bob"), (2 * 86_400, "ann")])
+def test_a_wrong_clock_misdates_no_other_player_and_nobody_for_long(ahead_s: float, player: str) -> None:
+    shop = Shop()
+    shop.pay_with_clock_ahead(ahead_s)
+    shop.send("disputed")
+    shop.broken.add("refunded")
+    shop.send("refunded", player)
+    (row,) = shop.world.parked
+    assert row.arrived_at == pytest.approx(shop.world.now, abs=60)
 
 
 @pytest.mark.parametrize("has_steps", [False, True])
