@@ -177,7 +177,11 @@ class ReplicaCommands:
         # of it. That majority cannot serve, and must not prevent the recovery.
         if _contains(replica, archived):
             self._refuse_with_majority(group, replica)
-        return self._start_era(group, archived.op, _highest_era_and_view(request, archived))
+        if not request.era:
+            return self._start_era(group, archived.op, _highest_era_and_view(request, archived))
+        if replica.era >= request.era or archived.era > request.era:
+            raise ClusterError(f"era {request.era} of group {group} has already begun")
+        return self._start_era(group, archived.op, (request.era - 1, archived.view))
 
     def _recover_from_log(
         self, request: BeginEra, replica: ReplicaStatus, archived: GroupArchive | ArchiveFailed

@@ -14,7 +14,7 @@ from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.restore.journal import TASK_KIND
-from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
+from connserver.cluster.admin_api.recovery import BeginEra, GroupArchive, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.capacity import primaries_in_turn
 from connserver.cluster.messages import OperationRecord
@@ -105,7 +105,11 @@ def _try_start_group(admin: Admin, route: Route, primary: str, alive: set[str]) 
     logs = [admin.call(request, timeout_s=REPLY_TIMEOUT_S) for request in requests]
     # A group that a split has created may already have begun an empty log by itself, below the archive's op.
     restored = [log for log in logs if log.base not in (0, split_base_op(route.group))]
-    if not restored:
+    archive_eras = [log.archive.era for log in logs if isinstance(log.archive, GroupArchive)]
+    if archive_eras and not restored:
+        # Another host or a split group's own primary may be starting it with this era. A greater one would
+        # discard what that has committed.
+        era = max(*archive_eras, *(log.era + 1 for log in logs))
         node = primary if primary in nodes else nodes[0]
-        admin.call(BeginEra(group=route.group, node=node, archive=True), timeout_s=REPLY_TIMEOUT_S)
+        admin.call(BeginEra(group=route.group, node=node, archive=True, era=era), timeout_s=REPLY_TIMEOUT_S)
     return any(log.status == "normal" for log in restored)

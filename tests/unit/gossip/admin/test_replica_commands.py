@@ -191,6 +191,17 @@ def test_a_new_era_from_an_archive_that_is_ahead_of_the_log(story: Story) -> Non
     assert story.done == [("begin_era", 0, 99)]
 
 
+def test_a_late_start_of_a_restored_group_does_not_supersede_an_earlier_one(story: Story) -> None:
+    story.lose("n2", "n3")
+    story.archive = group_archive(era=4, view=0, op=99)
+    with pytest.raises(ClusterError, match="era 3 of group 0 has already begun"):
+        story.order("recover.begin", archive=True, era=3)
+    assert story.order("recover.begin", archive=True, era=4)["era"] == 4
+    with pytest.raises(ClusterError, match="era 4 of group 0 has already begun"):
+        story.order("recover.begin", archive=True, era=4)
+    assert story.done == [("begin_era", 0, 99)]
+
+
 def test_no_number_of_an_era_is_used_twice(story: Story) -> None:
     story.lose(*NAMES)
     story.archive = group_archive(era=4, view=0, op=99)
