@@ -117,7 +117,7 @@ def a_resume_replays_once() -> None:
             scene.world.run_until(scene.world.now + 0.001)
         scene.kill_before_outputs()
 
-    for seed in range(68, 73):
+    for seed in range(16):  # about four seeds in ten reach that case
         Scene(seed).play(acts)
 
 
