@@ -12,7 +12,7 @@ from tests.simulation.swarm.features.live import STATE
 from tests.simulation.swarm.stored import Stored
 
 TOLERATED_GRAINS = 1
-"""One can fall between the arrival of the state and the gate's poll."""
+"""In each maintenance, one that was due before the gate's poll can still fall, or be retried."""
 
 
 class Maintenance(Feature):
@@ -57,5 +57,6 @@ class Maintenance(Feature):
 
     def check(self, stored: Stored) -> None:
         for hourglass in stored.all("hourglass"):
-            require(hourglass["stolen"] <= TOLERATED_GRAINS, "a clock runs during maintenance", hourglass)
+            stolen = hourglass["most_stolen"]
+            require(stolen <= TOLERATED_GRAINS, "a clock runs during maintenance", hourglass)
             require(hourglass["error_s"] < 0.001, "a timer runs before its deadline", hourglass)

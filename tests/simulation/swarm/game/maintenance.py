@@ -19,7 +19,8 @@ def drain(ctx: Context, method: str, room: str) -> None:
 class Hourglass(RoomObject):
     grains: int = 0
     falls_at: float = shared(0.0, deadline=True)
-    stolen: int = 0
+    stolen_in_a_row: int = 0
+    most_stolen: int = 0
     error_s: float = 0.0
 
     def on_start(self, ctx: Context) -> None:
@@ -33,8 +34,9 @@ class Hourglass(RoomObject):
     def drop_grain(self, ctx: Context) -> None:
         self.error_s = max(self.error_s, self.falls_at - ctx.now)
         is_attended = any(member.online for member in ctx.room().members())
-        if ctx.state(Live).is_closed and not is_attended:
-            self.stolen += 1
+        is_stolen = ctx.state(Live).is_closed and not is_attended
+        self.stolen_in_a_row = self.stolen_in_a_row + 1 if is_stolen else 0
+        self.most_stolen = max(self.most_stolen, self.stolen_in_a_row)
         self.grains -= 1
         if self.grains:
             self.await_grain(ctx)
