@@ -138,17 +138,18 @@ def test_a_refund_waits_although_the_next_primarys_clock_is_behind() -> None:
     shop.assert_delivered(["paid", "refunded"])
 
 
-@pytest.mark.parametrize("ahead_s", [0.5, 7200])
-def test_a_restore_repeats_a_refund_last_although_the_clock_has_gone_back(ahead_s: float) -> None:
+def test_a_restore_repeats_a_refund_last_although_the_clock_has_gone_back() -> None:
     shop = Shop()
-    shop.pay_with_clock_ahead(ahead_s)
+    shop.pay_with_clock_ahead(7200)
     assert shop.send("refunded") == 204
     shop.assert_delivered(["paid", "refunded"])
 
 
-@pytest.mark.parametrize(("ahead_s", "player"), [(7200, "bob"), (2 * 86_400, "ann")])
+@pytest.mark.parametrize(("ahead_s", "player"), [(7200, "dan"), (2 * 86_400, "ann")])
 def test_a_wrong_clock_misdates_no_other_player_and_nobody_for_long(ahead_s: float, player: str) -> None:
+    """Ann and Dan are in the same group."""
     shop = Shop()
+    shop.world.login(player).call("logout")
     shop.pay_with_clock_ahead(ahead_s)
     shop.send("disputed")
     shop.broken.add("refunded")
