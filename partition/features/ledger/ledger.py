@@ -40,8 +40,6 @@ SCAN_INTERVAL_S: Final = 86_400.0
 FIRST_SCAN_S: Final = 3_600.0
 OVERDUE_S: Final = 25.0
 """When to list an entry whose replay still owes steps. That precedes the end of a replay's patience."""
-MAX_AHEAD_S: Final = 86_400.0
-"""New entries do not follow a finished one that is further ahead, so a wrong year does not misdate them."""
 LASTING_RESPONSE_BYTES: Final = 256
 """A response up to this size is kept with its key, because some providers expect a certain text."""
 
@@ -103,9 +101,7 @@ class Ledger:
         return time
 
     def _find_latest_time(self, partition: int) -> float:
-        entries = (entry for _, entry in self._entries_in(partition, [OPEN, EXPIRING]))
-        limit = self.now + MAX_AHEAD_S
-        return max((entry.at for entry in entries if entry.is_open or entry.at < limit), default=0.0)
+        return max((entry.at for _, entry in self._entries_in(partition, [OPEN, EXPIRING])), default=0.0)
 
     def get(self, oid: int) -> Entry | None:
         """Return the entry with this id."""
@@ -272,7 +268,7 @@ class Ledger:
         images = self._store.page(EXPIRING, self._last_scanned_id, SCAN_PAGE)
         for oid, entry in entries_in(images):
             # A clock that is set years ahead counts as a stop, and must not expire what a restore needs.
-            if entry.expires + self._stops.seconds_since(entry.at) > now:
+            if max(entry.at, entry.expires + self._stops.seconds_since(entry.at)) > now:
                 continue
             if entry.is_payment:
                 self.put(oid, _without_details(entry))

@@ -138,22 +138,31 @@ def test_a_refund_waits_although_the_next_primarys_clock_is_behind() -> None:
     shop.assert_delivered(["paid", "refunded"])
 
 
-def test_a_restore_repeats_a_refund_last_although_the_clock_has_gone_back() -> None:
+@pytest.mark.parametrize("ahead_s", [7200, 2 * 86_400, 3650 * 86_400])
+def test_a_restore_repeats_a_refund_last_although_the_clock_has_gone_back(ahead_s: float) -> None:
     shop = Shop()
-    shop.pay_with_clock_ahead(7200)
+    shop.pay_with_clock_ahead(ahead_s)
     assert shop.send("refunded") == 204
     shop.assert_delivered(["paid", "refunded"])
 
 
-@pytest.mark.parametrize(("ahead_s", "player"), [(7200, "dan"), (2 * 86_400, "ann")])
-def test_a_wrong_clock_misdates_no_other_player_and_nobody_for_long(ahead_s: float, player: str) -> None:
+def test_a_long_stop_does_not_expire_a_refund_that_is_dated_after_a_wrong_clock() -> None:
+    shop = Shop()
+    shop.pay_with_clock_ahead(3650 * 86_400)
+    assert shop.send("refunded") == 204
+    shop.world.restart(100 * 86_400)
+    shop.world.advance(4_000)
+    shop.assert_delivered(["paid", "refunded"])
+
+
+def test_a_wrong_clock_misdates_no_other_partition() -> None:
     """Ann and Dan are in the same group."""
     shop = Shop()
-    shop.world.login(player).call("logout")
-    shop.pay_with_clock_ahead(ahead_s)
+    shop.world.login("dan").call("logout")
+    shop.pay_with_clock_ahead(7200)
     shop.send("disputed")
     shop.broken.add("refunded")
-    shop.send("refunded", player)
+    shop.send("refunded", "dan")
     (row,) = shop.world.parked
     assert row.arrived_at == pytest.approx(shop.world.now, abs=60)
 
