@@ -442,8 +442,9 @@ class Recovery(ViewChange):
         """
         era = max(self.era, known_era) + 1
         is_new = self.leads and self.log.head == self.log.base  # created by a split, and still unused
-        was_reconfigured = is_moved or config > 0 or era >= RECONFIGURED_ERAS
-        if is_new or not was_reconfigured:
+        was_reconfigured = (is_moved or config > 0) and not is_new
+        # A restore starts a new group's primary and another node alike, so they must choose the same number.
+        if not was_reconfigured and era < RECONFIGURED_ERAS:
             return era
         next_multiple = (era // RECONFIGURED_ERAS + 1) * RECONFIGURED_ERAS
         config_hash = crc32(" ".join(self.placement).encode(), config) % RECONFIGURED_ERAS

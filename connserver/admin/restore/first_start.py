@@ -20,7 +20,7 @@ from connserver.cluster.capacity import primaries_in_turn
 from connserver.cluster.messages import OperationRecord
 from connserver.config.groups import current_group_count
 from connserver.errors import ClusterError
-from connserver.protocol.ids import split_base_op
+from connserver.protocol.ids import SPLIT_ERA, split_base_op
 from connserver.supervisor.interface.task_file import is_task_running
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:
 
 def _try_start_group(admin: Admin, route: Route, primary: str, alive: set[str]) -> bool:
     """Start one group unless it has a log already. Return whether it has started."""
-    nodes = [node for node in route.replicas if node in alive]
+    nodes = sorted((node for node in route.replicas if node in alive), key=lambda node: node != primary)
     # A majority must answer. If the group has started, one of them has its log, so it is not started twice.
     if len(nodes) <= len(route.replicas) // 2:
         return False
@@ -105,11 +105,13 @@ def _try_start_group(admin: Admin, route: Route, primary: str, alive: set[str]) 
     logs = [admin.call(request, timeout_s=REPLY_TIMEOUT_S) for request in requests]
     # A group that a split has created may already have begun an empty log by itself, below the archive's op.
     restored = [log for log in logs if log.base not in (0, split_base_op(route.group))]
-    archive_eras = [log.archive.era for log in logs if isinstance(log.archive, GroupArchive)]
-    if archive_eras and not restored:
-        # Another host or a split group's own primary may be starting it with this era. A greater one would
-        # discard what that has committed.
-        era = max(*archive_eras, *(log.era + 1 for log in logs))
-        node = primary if primary in nodes else nodes[0]
-        admin.call(BeginEra(group=route.group, node=node, archive=True, era=era), timeout_s=REPLY_TIMEOUT_S)
+    # Another host or a split group's own primary may be starting it too. All use one era, because a greater
+    # one would discard what another has committed. For that reason, a start is not repeated while its node is
+    # away. The first answer predates any start that the others lack, so its archive's era was not yet raised.
+    has_begun = bool(restored) or any(log.era > SPLIT_ERA for log in logs)
+    archive = logs[0].archive
+    if not has_begun and isinstance(archive, GroupArchive):
+        era = max(archive.era, SPLIT_ERA + 1)
+        request = BeginEra(group=route.group, node=nodes[0], archive=True, era=era)
+        admin.call(request, timeout_s=REPLY_TIMEOUT_S)
     return any(log.status == "normal" for log in restored)

@@ -7,7 +7,7 @@ import pytest
 from connserver.admin.restore import first_start
 from connserver.admin.restore.first_start import _try_start_group
 from connserver.cluster.admin_api.recovery import BeginEra
-from connserver.protocol.ids import split_base_op
+from connserver.protocol.ids import SPLIT_ERA, split_base_op
 from tests.support.cluster_state import group_archive
 from tests.support.status import NODES, cluster_status, route
 
@@ -24,12 +24,30 @@ def test_the_empty_log_of_a_split_group_is_not_a_restored_one(base, has_started)
     assert isinstance(admin.call.call_args.args[0], BeginEra) != has_started
 
 
-@pytest.mark.parametrize(("log_era", "era"), [(0, 3), (2, 3), (3, 4)])
-def test_a_group_begins_with_the_archives_era_unless_an_earlier_attempt_has_used_it(log_era, era):
+def requested_eras(log_eras, archive_eras):
+    """Return the eras that are begun if the nodes answer with these, in this order."""
+    logs = [
+        Mock(base=0, era=log_era, archive=group_archive(era=archive_era, view=0, op=22))
+        for log_era, archive_era in zip(log_eras, archive_eras, strict=True)
+    ]
     admin = Mock()
-    admin.call.return_value = Mock(base=0, era=log_era, archive=ARCHIVE)
-    _try_start_group(admin, route(1), "n1", set(NODES))
-    assert admin.call.call_args.args[0].era == era
+    admin.call.side_effect = [*logs, None]
+    _try_start_group(admin, route(1), "n1", set(NODES[: len(logs)]))
+    return [each.args[0].era for each in admin.call.call_args_list if isinstance(each.args[0], BeginEra)]
+
+
+@pytest.mark.parametrize("log_era", [0, 1, SPLIT_ERA])
+@pytest.mark.parametrize(("archive_era", "era"), [(2, 3), (3, 3), (7, 7)])
+def test_the_era_of_a_start_depends_only_on_the_backup(log_era, archive_era, era):
+    assert requested_eras([log_era] * 3, [archive_era] * 3) == [era]
+
+
+def test_a_start_whose_node_is_away_is_not_superseded():
+    assert requested_eras([0, 3], [3, 3]) == []
+
+
+def test_an_archive_that_another_start_raises_meanwhile_leads_to_no_greater_era():
+    assert requested_eras([0, 0], [70_000, 140_000]) == [70_000]
 
 
 def test_split_groups_begin_on_different_nodes(monkeypatch):

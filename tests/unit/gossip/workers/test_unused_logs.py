@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from connserver.protocol.ids import SPLIT_ERA, split_base_op
+from gossip.consensus.recovery import RECONFIGURED_ERAS
 from tests.unit.gossip.model_worker import ModelWorker
 from tests.unit.gossip.operations_mesh import NODES, OperationsMesh, idle_mesh
 
@@ -77,3 +78,31 @@ def test_a_worker_with_entries_of_an_ended_era_begins_no_era(mesh: OperationsMes
     mesh.run(0.5)
     assert eras(mesh) == {SPLIT_ERA + 1}
     assert outdated.ended
+
+
+@pytest.mark.parametrize("era", [SPLIT_ERA + 1, RECONFIGURED_ERAS + 7])
+def test_a_restores_late_start_does_not_discard_what_the_primarys_start_has_committed(
+    mesh: OperationsMesh, era: int
+) -> None:
+    first = primary(mesh)
+    late, other = (name for name in NODES if name != first)
+    mesh.cuts = {pair for name in (first, other) for pair in ((late, name), (name, late))}
+    for name in (late, first):
+        assert not mesh.hosts[name].log.begin_era(1, BASE + 9, (era - 1, 0), mesh.now)
+    mesh.run(2.0)
+    begun = mesh.hosts[first].log.host.replicas[1].era
+    mesh.cuts = set()
+    mesh.run(2.0)
+    assert eras(mesh) == {begun}
+
+
+def test_a_start_whose_node_was_cut_off_is_completed_on_its_return(mesh: OperationsMesh) -> None:
+    away = next(name for name in NODES if name != primary(mesh))
+    others = [name for name in NODES if name != away]
+    mesh.cuts = {(name, away) for name in others}
+    assert not mesh.hosts[away].log.begin_era(1, BASE + 9, (SPLIT_ERA, 0), mesh.now)
+    mesh.run(2.0)
+    assert eras(mesh) == {SPLIT_ERA + 1}
+    mesh.cuts = set()
+    mesh.run(3.0)
+    assert {mesh.hosts[name].log.host.replicas[1].log.base for name in NODES} == {BASE + 9}
