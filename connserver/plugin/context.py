@@ -628,8 +628,9 @@ class Room(ABC):
     def send(self, **fields: Any) -> None:
         """Broadcast a `room.message` event with these fields. All members see messages in the same order.
 
-        Its `from` names the calling user, except in a [room with audiences](../teams.md#teams). To announce
-        the result of a secret move in any other room, use `send_to("#all", …)`.
+        Its `from` names the calling user. In a [room with hidden entries](../teams.md#teams), it does so
+        only for a method with `guard="speech"`. To announce the result of a secret move in any other room,
+        use `send_to("#all", …)`.
         """
 
     @abstractmethod

@@ -95,10 +95,9 @@ class RunRoom(Room):
     def send(self, **fields: Any) -> None:
         event = _event_fields(self._name, fields)
         kind = self._context.plugins.room_kind(self._name).kind
-        has_audiences = kind is not None and kind.has_audiences
-        if has_audiences:
+        if kind is not None and kind.has_audiences:
             refuse_recipient_fields(event)
-        is_anonymous = has_audiences and not self._is_speech()
+        is_anonymous = kind is not None and kind.has_secrets and not self._is_speech()
         self._context.add(RoomSend(room=self._name, fields=event, is_anonymous=is_anonymous))
 
     def send_to(self, audience: str | Iterable[str], /, **fields: Any) -> None:

@@ -296,6 +296,31 @@ def test_an_event_names_its_sender_only_if_that_player_speaks():
     assert senders == ["", "", "ann", "ann"]
 
 
+@pytest.mark.parametrize(("is_secret", "announcer"), [(True, ""), (False, "ann")])
+def test_a_field_with_owner_is_enough_to_hide_who_has_caused_an_event(is_secret, announcer):
+    plugin = Plugin("game", "1")
+
+    @plugin.room("village")
+    class Village(RoomObject):
+        roles: dict[str, str] = shared({}, owner=is_secret)
+
+        @method("village.kill")
+        def kill(self, ctx: Context, member: Member) -> None:
+            ctx.room().send(text="dawn")
+
+        @method("village.say", guard="speech")
+        def say(self, ctx: Context, member: Member) -> None:
+            ctx.room().send(text="hello")
+
+    world = TestWorld([plugin])
+    ann, bob = world.login("ann"), world.login("bob")
+    for player in (ann, bob):
+        player.join("village")
+    ann.call("village.kill", room="village")
+    ann.call("village.say", room="village")
+    assert [event["from"] for event in bob.events() if event["msg"] == "room.message"] == [announcer, "ann"]
+
+
 def test_generated_types_lack_the_audience():
     game = _Reader(assemble([room_with(dict[str, Card], seen_by="audience")])).read()
     assert [member.name for member in game.records["Card"]] == ["rank"]
