@@ -123,6 +123,17 @@ def moderate(ctx: Context, me: Player, other: Ref[Player]) -> None:
     ctx.call(other, correct)
 
 
+@plugin.method("shop.overrule", roles=["moderator"])
+def overrule(ctx: Context, me: Player, other: Player) -> None:
+    correct(ctx, other)
+
+
+@plugin.method("shop.tip")
+def tip(ctx: Context, me: Player, other: Player) -> None:
+    me.gold -= 5
+    other.gold += 5
+
+
 @plugin.method("shop.grant")
 def grant(ctx: Context, me: Player) -> None:
     ctx.each(Player, correct)
@@ -281,6 +292,9 @@ CORRECTIONS = {
     "moderator": lambda shop: shop.world.login("mo", roles=["moderator"]).call(
         "shop.moderate", other=shop.ann.oid
     ),
+    "moderator who borrows": lambda shop: shop.world.login("mo", roles=["moderator"]).call(
+        "shop.overrule", other=shop.ann.oid
+    ),
 }
 
 
@@ -304,6 +318,16 @@ def test_a_correction_by_staff_is_neither_undone_nor_adjusted(shop: Shop, how: s
     assert (shop.undo(action, include_staff=True), shop["gold"]) == ([], 1_985)
     shop.undos.execute(shop.undos.plan_action(action))
     assert shop["gold"] == 100
+
+
+@pytest.mark.parametrize("roles", [[], ["moderator"], ["guest"], ["bot"]], ids=str)
+def test_a_role_does_not_protect_ordinary_play(shop: Shop, roles: list[str]) -> None:
+    mo = shop.world.login("mo", roles=roles)
+    shop.act("earn", gold=15)
+    assert mo.call("shop.tip", other=shop.ann.oid)["status"] == 0
+    shop.world.advance(1)
+    assert shop.undo() == []
+    assert shop["gold"] == shop.world.fields(mo)["gold"] == 100
 
 
 def test_only_declared_and_named_counters_are_merged(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:

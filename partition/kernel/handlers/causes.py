@@ -6,8 +6,8 @@ caller, including to other groups. The ID starts with a timestamp, so that histo
 The ID of a *payment* is a version 8 UUID instead of version 7. That mark reaches other groups and the history
 without a field of its own. Payments have an ID whether or not a history is kept.
 
-An action of *staff* is marked in the same way, by the variant of its UUID. It begins with an operator, a user
-who has a role, an HTTP request or a `ctx.each`, which are the ways to correct or compensate players.
+An action of *staff* is marked in the same way, by the variant of its UUID. It begins with an operator, a
+method that requires a role, an HTTP request or a `ctx.each`: the ways to correct or compensate players.
 
 Invariant: the history has every change to a plugin's object exactly once, or reports a gap. Causes share a
 log entry and a PostgreSQL transaction with their changes.
@@ -86,12 +86,12 @@ class Causes:
         """An upper estimate of the causes' size in bytes."""
         store.previous_images = {}
 
-    def add(self, caller: Caller, called: str, *, is_sweep: bool = False) -> Caller:
+    def add(self, caller: Caller, called: str, *, is_staff: bool = False) -> Caller:
         """Attribute all changes since the previous call to this cause. Return the caller for its effects."""
         now = self._clock()
         action = caller.action
         if not action:
-            is_staff = is_sweep or caller.is_operator or caller.http or bool(caller.roles)
+            is_staff = is_staff or caller.is_operator or caller.http
             action = self._begin_action(now, _STAFF if is_staff else 0)
         previous_images, self._store.previous_images = self._store.previous_images, {}
         if previous_images:
