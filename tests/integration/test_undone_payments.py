@@ -9,13 +9,15 @@ from uuid import UUID
 
 import pytest
 
+from connserver import Context, Counted, HttpRequest, Object, Plugin
 from connserver.admin.calls import abandon_job, retry_call
 from connserver.admin.ledger import list_entries
 from connserver.admin.undo.plan import Options
 from connserver.cluster.feature_levels import OLDEST
 from connserver.errors import ClusterError
+from connserver.protocol.ids import parse_oid
 from connserver.protocol.records import replace
-from partition.features.ledger.entries import UNDONE, entries_in
+from partition.features.ledger.entries import UNDO_LOST, UNDONE, entries_in
 from tests.support.recorded import RecordedCluster
 from tests.support.undo import Undos, moment, operated
 from tests.unit.partition.features.ledger import shops
@@ -83,8 +85,7 @@ def test_an_undone_payment_is_delivered_again_only_by_its_id(refund: Refund) -> 
         assert UNDONE in row.reason
         if is_removed:
             abandon_job(refund.undos.admin, row.call)
-        if provider.style != "own record":  # its game decides, and the undo has made it forget the order
-            provider.notify(refund.order, "paid")
+        provider.notify(refund.order, "paid")
         assert not provider.missing_gold()
     refund.restore(undone)
     provider.assert_books_balance()
@@ -98,6 +99,14 @@ def test_an_undone_payment_is_delivered_again_only_by_its_id(refund: Refund) -> 
         refund.restore(backup)
     provider.assert_books_balance()
     assert not refund.problems()
+
+
+def test_a_resend_leaves_a_payment_undone(refund: Refund) -> None:
+    undo = refund.undo()
+    refund.provider.notify(refund.order, "paid")
+    refund.provider.assert_books_balance()
+    assert refund.problems() == [UNDONE]
+    refund.revert(undo)
 
 
 def test_a_restore_to_between_a_payment_and_its_undo_lists_it(refund: Refund) -> None:
@@ -146,3 +155,76 @@ def test_a_payment_is_not_undone_during_an_upgrade(refund: Refund) -> None:
     with pytest.raises(ClusterError, match="upgrade --finish"):
         refund.undo()
     refund.provider.assert_books_balance()
+
+
+# --- the handlers in which a game can record an order again ---
+
+plugin = Plugin("game", "1")
+
+
+@plugin.kind("player", user=True)
+class Player(Object):
+    gold: Counted[int] = 0
+    orders: set[str] = set()
+
+
+@plugin.internal(payment=True)
+def credit(ctx: Context, me: Player, order: str) -> None:
+    if order not in me.orders:
+        me.orders.add(order)
+        me.gold += 100
+        ctx.record("payment", order, credit, me, order=order)
+
+
+@plugin.method("shop.claim", payment=True)
+def claim(ctx: Context, me: Player, orders: list[str]) -> None:
+    for order in orders:
+        credit(ctx, me, order)
+
+
+@plugin.method("shop.visit")
+def visit(ctx: Context, me: Player) -> None:
+    credit(ctx, me, "first")
+
+
+@plugin.method("shop.give", payment=True)
+def give(ctx: Context, me: Player, to: Player) -> None:
+    credit(ctx, to, "first")
+
+
+@plugin.http("POST", "/pay", on="ann", verify=lambda _: True, key=lambda _: "event")
+def pay(ctx: Context, me: Player, request: HttpRequest) -> None:
+    credit(ctx, me, "first")
+
+
+@pytest.mark.parametrize(
+    ("how", "gold"),
+    [("alone", 0), ("webhook", 0), ("with a new order", 200), ("no payment", 100), ("borrowed", 100)],
+)
+def test_an_undone_order_is_refused_or_else_listed(postgres: str, how: str, gold: int) -> None:
+    with operated(postgres, [plugin]) as (world, undos):
+        ann = world.login("ann")
+        since = moment(world)
+        ann.call("shop.claim", orders=["first"])
+        world.advance(1)
+        undos.execute(undos.plan("ann", since, Options(include_payments=True)))
+        world.advance(1)
+        match how:
+            case "alone":
+                assert ann.call("shop.claim", orders=["first"]).get("code") == "undone"
+            case "webhook":
+                world.http("POST", "/pay", body={})
+            case "with a new order":
+                ann.call("shop.claim", orders=["first", "second"])
+            case "no payment":
+                ann.call("shop.visit")
+            case "borrowed":
+                store = world._cluster.store(parse_oid(ann.oid))
+                others = (world.login(f"cashier{number}") for number in range(20))
+                cashier = next(each for each in others if parse_oid(each.oid) not in store)
+                cashier.call("shop.give", to=ann.oid)
+        world.advance(1)
+        assert world.fields(ann)["gold"] == gold
+        problems = [entry.problem for entry in list_entries(undos.admin).entries]
+        assert (UNDO_LOST if gold else UNDONE) in problems
+        assert any(UNDO_LOST in row.reason for row in world.parked) == bool(gold)

@@ -58,7 +58,7 @@ STEP_OVERDUE: Final = (
 )
 STEP_DISMISSED: Final = "a later step of its replay was given up"
 UNDONE: Final = "an operator has taken it back with an undo"
-UNDO_LOST: Final = f"{UNDONE}, but a restore has returned its goods; take them by hand, and then remove it"
+UNDO_LOST: Final = f"{UNDONE}, but its goods have returned; take them by hand, and then remove it"
 REINSTATEMENT_LOST: Final = (
     "its undo was reverted, but a restore has removed its goods; credit them by hand, and then remove it"
 )
@@ -151,7 +151,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
 
     * `is_undone`: its buyer should not have its goods.
     * `decided_at`: the Unix time at which `is_undone` last changed.
-    * `contradicts_undo`: restored game data has the goods although it `is_undone`, or the other way round.
+    * `contradicts_undo`: the game data has the goods although it `is_undone`, or the other way round.
 
     For a webhook's `variant` and `variants`, see `partition.features.http.duplicates`. Its `fingerprint`
     and `checksum` take the place of its request.
@@ -231,6 +231,11 @@ class Entry(Record, kw_only=True, omit_defaults=True):
         if self.is_undone and self.state in OWED_STATES:
             return True
         return self.state == "dismissed" and self.is_repeated and self.remainder == "dismissed"
+
+    @property
+    def stays_undone(self) -> bool:
+        """Whether an operator has undone it, and is not retrying it."""
+        return self.is_undone and self.state not in UNFINISHED_STATES
 
     @property
     def needs_decision(self) -> bool:

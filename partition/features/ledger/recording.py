@@ -119,8 +119,8 @@ class Recording:
     def _add_again(self, oid: int, former: Entry, payment: Entry) -> None:
         if not former.is_payment:
             return  # see `_withdraw_unrecorded`
-        if former.is_undone and not set(former.actions).isdisjoint(payment.actions):
-            former = replace(former, contradicts_undo=True)  # a backup had the undone action in flight
+        if former.stays_undone:
+            former = replace(former, contradicts_undo=True)  # `Reviewing` could not refuse it
         if former.state not in CONSUMED_STATES or former.is_undone:
             # A payment that was waiting, listed or undone has arrived: by its replay, or by a store's report.
             former = with_actions(former, payment.actions)
