@@ -51,7 +51,7 @@ def test_edits_reach_all_handlers_and_clients(tmp_path: Path) -> None:
         os.kill(gateway["pid"], signal.SIGKILL)
         put(6)
         plugin_folder(tmp_path, "game", SHOP.replace("= 3", "= shared(3)"), "1.1")
-        cluster.ask("plugin", "reload", "game")
+        cluster.ask("plugin", "reload", "game", "--allow-harm")
         put(7, cost=3)
         cluster.ask("plugin", "rollback", "game")
         expect(price=7)

@@ -6,11 +6,13 @@ pair of shapes that no rule in `scalars` or `containers` recognizes as equal or 
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 
 from msgspec import Struct
 
 from connserver.cluster.findings import Finding
+from connserver.plugin.migrations import DeclaredMigration
+from partition.objects.schema.kinds import Kind
 from partition.versions.compatibility.containers import ShapeComparer
 from partition.versions.compatibility.declarations import Declarations, Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
@@ -63,20 +65,39 @@ def _differences(old: Declared, new: Declared) -> list[Difference]:
     return list(comparer.compare(old.shape, new.shape, place))
 
 
-def revealed_fields(old: Declarations, new: Declarations) -> Iterator[Finding]:
-    """Yield the shared fields whose hidden values would reach further clients at the switch."""
-    for name in old.received.keys() & new.received.keys():
-        for field, options in new.received[name].restricted.items():
-            before = set(old.received[name].restricted.get(field, ()))
-            lost = before.difference(options)
-            if {"owner", "seen_by"} <= before and not {"owner", "seen_by"} <= lost:  # fewer see each entry
-                lost &= {"roles"}
-            if lost:
+def revealed_fields(old: Declarations, new: Declarations, kinds: Mapping[str, Kind]) -> Iterator[Finding]:
+    """Yield the existing fields whose values would reach further clients. `kinds` are those of `new`."""
+    for name, kind in kinds.items():
+        label = f"the kind {name}"
+        if label not in old.received:
+            continue
+        for field in old.kinds[name].shape.declared:
+            before = old.received[label].restricted.get(field)
+            after = new.received[label].restricted.get(_migrated_name(field, old.kinds[name].schema, kind))
+            if after is not None and (before is None or any(map(_is_wider, after, before))):
                 text = (
-                    f"In {name}, {field} loses `{min(lost)}`, so clients get what it has hidden from them. "
-                    "To prevent that, keep the option."
+                    f"In {label}, {field} becomes visible to more clients, which get the values that it has "
+                    "hidden from them. To prevent that, keep it as it was declared, and add another field."
                 )
                 yield Finding("revealed", "harm", text)
+
+
+def _is_wider(after: frozenset[str], before: frozenset[str]) -> bool:
+    return bool(before) and not (after and after <= before)
+
+
+def _migrated_name(field: str, schema: int, kind: Kind) -> str:
+    """Return the field of `kind` that gets the value of a field of `schema`, or "" if that is dropped."""
+    up = range(schema + 1, kind.schema + 1)
+    down = range(schema - 1, kind.schema - 1, -1)
+    for step in (*map(kind.up.get, up), *map(kind.down.get, down)):
+        if isinstance(step, DeclaredMigration):
+            for source, target in list(step.moved.items())[:: -1 if down else 1]:
+                if "." not in source:  # a rename swaps two fields if both exist
+                    field = {source: target, target: source}.get(field, field)
+            if field in step.dropped:
+                return ""
+    return field
 
 
 def _retargeted(old: Declared, new: Declared, kinds: Container[str]) -> Iterator[Difference]:

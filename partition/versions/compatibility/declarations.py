@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from connserver.limits import OBJECT_BYTES
 from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.results import Reply, Result
+from connserver.plugin.rooms import Shared
 from connserver.plugin.type_migrations import TypeMigration
 from connserver.protocol.annotations import (
     NO_DEFAULT,
@@ -67,7 +68,8 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `factories`: by "CLASS.MEMBER", the `repr` of the collection or record that a `default_factory` makes.
     * `role`: whether a kind is the game's own, a built-in part's, or a part's with nothing worth keeping.
     * `targets`: the kinds on which a handler runs.
-    * `restricted`: by shared field, also under its former names, the options that limit who receives it.
+    * `restricted`: by field that clients receive, the rules that name its viewers, and the roles of which
+      they need one. Either is empty if it limits nobody.
     * `is_open`: it accepts other arguments too.
     * `is_running`: False if only an earlier version has declared it.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -90,7 +92,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     retired_defaults: dict[str, str] = {}
     factories: dict[str, str] = {}
     role: Role = "game"
-    restricted: dict[str, tuple[str, ...]] = {}
+    restricted: dict[str, tuple[frozenset[str], frozenset[str]]] = {}
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -278,18 +280,11 @@ class _Describer:
         entity = self._table.entities.get(kind.cls)
         names = (*entity.public, *entity.private) if entity else ()
         fields = [each for each in kind.fields.values() if each.shared or each.name in names]
-        restricted = {
-            each.name: tuple(
-                option for option in ("owner", "seen_by", "roles") if getattr(each.shared, option)
-            )
-            for each in fields
-            if each.shared
-        }
-        for _, step in sorted(kind.up.items(), reverse=True):
-            moved = step.moved if isinstance(step, DeclaredMigration) else {}
-            restricted = {
-                old: restricted[new] for old, new in moved.items() if new in restricted
-            } | restricted
+        restricted = {}
+        for field in fields:
+            shared = field.shared or Shared(None, owner=bool(entity and field.name not in entity.public))
+            rules = ("owner=True" if shared.owner else "", shared.seen_by)
+            restricted[field.name] = (frozenset(filter(None, rules)), shared.roles)
         shape = Shape("record", kind.cls.__name__, slots=self._fields(fields))
         return Declared(self._plugin, shape, restricted=restricted)
 

@@ -253,7 +253,7 @@ def test_clients_follow_reloads_and_rollbacks():
         (stateless(), {}),
     ]:
         world.drop(clients[1])
-        world.use([plugin])
+        world.use([plugin], allow_harm=True)
         world.resume(clients[1])
         world.put(LIVE, price=world.fields(LIVE)["price"])
         assert all(client.game_state("live") == expected for client in clients)

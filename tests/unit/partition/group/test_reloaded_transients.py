@@ -109,11 +109,11 @@ def test_a_moved_field_keeps_its_value(before: str, after: str, is_renamed: bool
 
     plugin = version(after)
     assert warnings_for(world, plugin) == []
-    world.use([plugin])
+    world.use([plugin], allow_harm=before == "transient")
     assert state(world) == {name: pucks(count), "goals": 3}
     world.restart(1)
     assert state(world) == {name: pucks(count), "goals": 3}
-    world.use([version(before)])
+    world.use([version(before)], allow_harm=after == "transient")
     assert state(world) == {name: pucks(count), "goals": 3}
 
 
@@ -122,7 +122,7 @@ def test_members_see_a_moved_field(before: str, after: str) -> None:
     world = match(before)
     bob = world.login("bob")
     bob.join("rink")
-    world.use([rink(after)])
+    world.use([rink(after)], allow_harm=before == "transient")
     world.advance(1)
     assert bob.shared("rink")["pucks"] == pucks(2)
 
@@ -176,7 +176,7 @@ def test_a_migration_reads_a_field_that_moves(before: str, after: str) -> None:
     world, plugin = match(before), rink(after, entry=SpinningPuck, schema=2)
     plugin.migrate("rink", to=2)(migrate)
     assert warnings_for(world, plugin) == []
-    world.use([plugin])
+    world.use([plugin], allow_harm=before == "transient")
     assert state(world) == {"pucks": pucks(2, spin=1), "goals": 4}
     world.restart(1)
     assert state(world) == {"pucks": pucks(2, spin=1), "goals": 4}
@@ -255,7 +255,7 @@ def test_a_reset_is_announced_once_with_its_remedies(before: str, after: str) ->
     (text,) = warnings_for(world, plugin)
     assert "values of pucks" in text and "'spin' is missing" in text
     assert "NotRequired" in text and '@plugin.migrate("rink", to=2)' in text
-    world.use([plugin], delete_data=True)
+    world.use([plugin], delete_data=True, allow_harm=before == "transient")
     (incident,) = world.incidents.values()
     assert "'pucks' was reset" in incident
     assert warnings_for(world, plugin) == []

@@ -29,6 +29,7 @@ pytestmark = pytest.mark.slow
 GAME = """
 from dataclasses import dataclass
 from datetime import date, datetime
+from connserver import shared
 @dataclass
 class Sword: name: str; level: int = {level}
 @plugin.kind("player", user=True, schema={schema})
@@ -36,7 +37,7 @@ class Player(Object):
     bag: dict[str, int] = {bag}
     seen: {seen} | None = None
     swords: list[Sword] = []
-    gold: int = 0
+    gold: int = {gold}
 @plugin.method("mine.{method}")
 def dig(ctx, me: Player, {argument}: int): ...
 {more}
@@ -49,7 +50,7 @@ def down(f): return f | dict(gold=f["gold"] // {})
 """.format
 FIRST = {
     "level": 5, "schema": 1, "bag": {"wood": 0}, "seen": "date", "method": "dig", "argument": "depth",
-    "more": "",
+    "gold": "0", "more": "",
 }  # fmt: skip
 STORED = {"bag": {"wood": 1}, "seen": "2030-01-01", "swords": [{"name": "edge"}], "gold": 7}
 EDITS = {
@@ -62,6 +63,7 @@ EDITS = {
     "an unreadable value": ({"seen": "int"}, "unreadable"),
     "a dataclass's default": ({"level": 1}, "record_default"),
     "a renamed argument": ({"argument": "meters"}, "client"),
+    "a private field that is shared": ({"gold": "shared(0)"}, "revealed"),
 }
 
 
@@ -99,7 +101,7 @@ def test_all_drivers_decide_alike(edit, tmp_path, monkeypatch):
         monkeypatch.setattr(confirmation, "at_terminal", lambda driver=driver: driver == "terminal")
         result = CliRunner().invoke(plugins.plugin_command, ["reload", "mine", str(folder)], input="n")
         stops[driver] = bool(result.exit_code)
-    is_for_released_games = code in ("client", "record_default")
+    is_for_released_games = code in ("client", "record_default", "revealed")
     assert raises(HarmRefused, sync_plugins, cluster(), {folder: 250}) == bool(
         code and not is_for_released_games
     )
@@ -117,4 +119,6 @@ def test_all_drivers_decide_alike(edit, tmp_path, monkeypatch):
     stops["last resort"] = raises(PluginLoadError, check_repaired, *repaired, store, declarations_of(running))
     with warnings.catch_warnings(action="ignore"):
         stops["TestWorld"] = raises(PluginLoadError, worker.world.use, [folder])
+    if code == "revealed":  # no value is at risk, so the worker has no later writes to test
+        del stops["live scan"]
     assert stops == dict.fromkeys(stops, bool(code))

@@ -18,6 +18,8 @@ from partition.features.sync import outdated_states
 from partition.loading.assembly import assemble
 from partition.versions.dry_load import needed_features
 
+REVEALED = "cards becomes visible to more clients"
+
 
 @dataclass
 class Card:
@@ -243,7 +245,7 @@ def test_an_update_that_would_reveal_a_field_needs_consent(option, rollback):
     world.use([room_with(dict[str, Tile], {"deck": Tile(1)}, version="2", **option)])
     ann = world.login("ann")
     ann.join("table")
-    with pytest.raises(PluginLoadError, match=f"cards loses `{next(iter(option))}`"):
+    with pytest.raises(PluginLoadError, match=REVEALED):
         world.use([public], rollback=rollback)
     assert not ann.shared("table").get("cards")
     world.use([public], rollback=rollback, allow_harm=True)
@@ -256,7 +258,7 @@ OWNER, SEEN_BY = {"owner": True}, {"seen_by": "audience"}
 @pytest.mark.parametrize(("before", "after"), [(OWNER, SEEN_BY), (SEEN_BY, OWNER)])
 def test_an_update_that_hides_a_field_otherwise_needs_consent(before, after):
     world = TestWorld([room_with(dict[str, Card], **before)])
-    with pytest.raises(PluginLoadError, match=f"cards loses `{next(iter(before))}`"):
+    with pytest.raises(PluginLoadError, match=REVEALED):
         world.use([room_with(dict[str, Card], version="2", **after)])
 
 
@@ -278,7 +280,7 @@ def test_a_renamed_field_must_stay_hidden(is_public):
         hands: dict[str, Tile] = shared({}, owner=not is_public)
 
     renamed.migrate(Table, to=2, renamed={"cards": "hands"})
-    with pytest.raises(PluginLoadError, match="cards loses `owner`") if is_public else nullcontext():
+    with pytest.raises(PluginLoadError, match=REVEALED) if is_public else nullcontext():
         world.use([renamed])
 
 

@@ -383,7 +383,7 @@ def test_entities_migrate_and_avatars_leave_a_removed_map():
     world = TestWorld([small_game(1)], 4)
     ann = enter(world, "ann")
     assert ann.map == "cave"
-    world.use([small_game(2, ["land"])])
+    world.use([small_game(2, ["land"])], allow_harm=True)
     world.advance(0.3)
     assert (ann.map, ann.me["x"], ann.me["coins"], ann.me["life"]) == ("land", 20, PURSE, 7)
     world.check()
