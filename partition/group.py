@@ -367,6 +367,7 @@ class Group:
         self.sync.followed_fields.load()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()
+        self.room_services.members.load()  # removes spectators before the new full states are sent
         self.sync.shared.plugins_changed(former)
         self.executor.plugins_changed()
         self.scheduler.periodic_tasks.plugins_changed()
@@ -374,7 +375,6 @@ class Group:
         self.scheduler.gate_polls.plugins_changed()
         self.session_services.erasures.plugins_changed()
         self.session_services.profiles.plugins_changed(former)
-        self.room_services.members.load()
         self._start_world_time()
         self.states.refresh()
         self.worlds.plugins_changed(former)
