@@ -163,6 +163,8 @@ class Tokens:
         if any(str(claims.get(name)).lower() == "refresh" for name in ("token_type", "typ", "type")):
             # It has the same signature, but lives longer, and only its issuer knows whether it is revoked.
             raise _refused("it is a refresh token; send the access token")
+        if self._config.jwt_audience is None and claims.get("aud"):  # RFC 7519, 4.1.3
+            raise _refused(f"`aud` is {_quote(claims['aud'])}; if that is this game, set it as jwt_audience")
         options: dict[str, ClaimsOption] = {
             name: {"essential": True, "value": value} for name, value in self._expected.items()
         }

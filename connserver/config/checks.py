@@ -255,10 +255,10 @@ def _check_audience(config: ClusterConfig) -> Iterator[Problem]:
     has_public_keys = auth.jwks or {*auth.jwt_algorithms}.isdisjoint(JWT_SHARED)
     if auth.provider != "jwt" or not has_public_keys or not auth.jwt_algorithms:
         return
-    if auth.jwt_audience not in ("", ANY_AUDIENCE):
+    if auth.jwt_audience not in (None, "", ANY_AUDIENCE):
         return
     where = ("auth", "jwks" if auth.jwks else "provider")
-    if not auth.jwt_audience and "auth.jwt_audience" not in (config.local.opt_outs or ()):
+    if auth.jwt_audience is None:
         yield Problem(
             where,
             "tokens that the provider signs for other applications would be accepted here; set jwt_audience "

@@ -275,7 +275,7 @@ class AuthConfig:
     session_max_age_s: Annotated[int, Range(0, 315_360_000)] = rolling(2_592_000)
     jwt_algorithms: tuple[Annotated[str, JWT_ALGORITHM], ...] = rolling(("HS256",))
     jwt_issuer: str = rolling("")
-    jwt_audience: str = rolling("")
+    jwt_audience: str | None = rolling(None)
     jwt_leeway_s: Annotated[int, Range(0, 600)] = rolling(30)
     jwt_user_claim: str = rolling("sub")
     jwt_roles_claim: str = rolling("roles")
@@ -534,7 +534,8 @@ class ClusterConfig:
         if is_dataclass(value):
             chosen = [item for item in fields(value) if only is None or change_of(item) is only]
             own = (item for item in chosen if not _is_of_host(value, item.name))
-            keys = sorted(item.name for item in own if getattr(value, item.name) != _unhashed(item))
+            hashed = (item for item in own if getattr(value, item.name) not in (None, _unhashed(item)))
+            keys = sorted(item.name for item in hashed)
             text = ",".join(f"{key}={self._canonical(getattr(value, key))}" for key in keys)
             return f"{{{text}}}" if keys else ""
         if isinstance(value, Path) and value.is_relative_to(self.file.parent):

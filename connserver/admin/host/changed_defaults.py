@@ -39,6 +39,11 @@ def _needed_edits(
             "The plugin's login handler, which is skipped so far, will decide every login. Check that your "
             'clients send what it needs, and write provider = "plugin" under [auth]; or remove the handler.'
         )
+    if new.auth.provider in ("hmac", "jwt") and new.auth.jwt_audience is None:  # only the tokens could tell
+        yield (
+            "Tokens that have an `aud` will be refused. Under [auth], set jwt_audience to the `aud` of your "
+            'tokens. If they have none, write jwt_audience = "", and remove it once the upgrade is finished.'
+        )
     if new.auth.jwt_audience == ANY_AUDIENCE:
         yield (
             'Nodes of 0.9.0 take jwt_audience = "*" literally, and would refuse every token. Write '

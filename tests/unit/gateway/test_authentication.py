@@ -10,7 +10,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from connserver.auth.identity import UserIdentity
-from connserver.config import AuthConfig
+from connserver.config import AuthConfig, load_cluster
 from connserver.errors import ClientError, ConfigError
 from gateway.authentication import Authenticator, authenticator
 
@@ -155,6 +155,30 @@ def test_forged_tokens_are_refused_and_not_quoted(secret_file: Path, forged: Any
     assert error.error == "unauthorized"
     if forged:
         assert str(forged) not in error.reason
+
+
+@pytest.mark.parametrize("name", ["hmac", "jwt"])
+@pytest.mark.parametrize(
+    ("setting", "accepted"),
+    [
+        ("", [None]),
+        ('jwt_audience = "game"', ["game", ["game", "shop"]]),
+        ('jwt_audience = "*"', [None, "game", "reset", ["game", "shop"]]),
+        ('jwt_audience = ""', [None, "game", "reset", ["game", "shop"]]),
+    ],
+)
+def test_a_token_for_another_application_is_refused(
+    secret_file: Path, name: str, setting: str, accepted: list[Any]
+) -> None:
+    file = secret_file.with_name("cluster.toml")
+    file.write_text(f'[auth]\nprovider = "{name}"\nsecret_file = "secret"\n{setting}\n')
+    who = provider(load_cluster(file, environ={}).auth)
+    for audience in (None, "game", "reset", ["game", "shop"]):
+        signed = token({"sub": "ann", "exp": NOW + 60} | ({"aud": audience} if audience else {}))
+        if audience in accepted:
+            assert who.identify({"msg": "login", "token": signed}, NOW).user == "ann"
+        else:
+            assert "`aud`" in refusal(who, token=signed).reason
 
 
 def test_issuer_and_audience_are_required_where_configured(secret_file: Path) -> None:

@@ -62,7 +62,7 @@ def test_only_header_fields_that_must_be_understood_refuse_a_token(file: Path) -
         ({"sub": None, "user_id": 12, "token_type": "access"}, {"jwt_user_claim": "user_id"}, "12", ()),
         (
             {"realm_access": {"roles": ["gm", "two words", "gm", 5]}, "aud": ["account", 3]},
-            {"jwt_roles_claim": "realm_access.roles"},
+            {"jwt_roles_claim": "realm_access.roles", "jwt_audience": "*"},
             "ann",
             ("gm",),
         ),

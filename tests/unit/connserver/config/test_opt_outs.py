@@ -34,6 +34,8 @@ MACHINES = 'cluster.insecure_network = true\nstorage.dsn = "host=db"\n' + "".joi
 NODES = '"nodes": [{"gateways": ["127.0.0.1:9000"], "name": "n1"}]'
 JWT = 'auth.provider = "jwt"\n'
 JWKS = JWT + 'auth.jwks = "https://id.example/keys"\n'
+SECRET = 'auth.secret_file = "keys"\n'
+HMAC = 'auth.provider = "hmac"\n' + SECRET
 ISSUER = 'auth.jwt_issuer = "https://id.example"\n'
 
 
@@ -92,7 +94,7 @@ def test_a_shared_value_outranks_the_opt_out_of_a_stale_file(tmp_path):
     assert shared_text(active) == shared
 
 
-@pytest.mark.parametrize("text", ["", OFF, ON])
+@pytest.mark.parametrize("text", ["", OFF, ON, HMAC, HMAC + 'auth.jwt_audience = ""'])
 def test_an_unchanged_file_is_no_edit_for_a_supervisor_of_0_9_0(tmp_path, text):
     config = load(tmp_path, text)
     active = ActiveSettings(number=1, digest="", text=shared_text(config), former="", nodes={})
@@ -115,6 +117,14 @@ def test_public_keys_need_an_audience(tmp_path, keys):
         load(tmp_path, f"{keys}{ISSUER}auth.jwt_audience = {json.dumps(audience)}")
 
 
+def test_an_empty_audience_reaches_the_gateways_and_is_no_shared_setting(tmp_path):
+    unset = load(tmp_path, HMAC)
+    empty = load(tmp_path, HMAC + 'auth.jwt_audience = ""')
+    assert (shared_text(empty), empty.section_digests) == (shared_text(unset), unset.section_digests)
+    for config, audience in ((unset, None), (empty, "")):
+        assert from_text(to_text(with_shared(config, shared_text(config)))).auth.jwt_audience == audience
+
+
 def test_a_provider_without_an_audience_needs_an_issuer(tmp_path):
     with pytest.raises(ConfigError, match="set jwt_issuer"):
         load(tmp_path, JWKS + 'auth.jwt_audience = "*"')
@@ -122,7 +132,7 @@ def test_a_provider_without_an_audience_needs_an_issuer(tmp_path):
 
 def test_an_upgrade_names_the_defaults_that_change(tmp_path):
     def notes(text: str) -> str:
-        config = load(tmp_path, JWT + 'auth.secret_file = "keys"\n' + text)
+        config = load(tmp_path, JWT + SECRET + 'auth.jwt_audience = "game"\n' + text)
         return " ".join(check_changed_defaults(under_0_9_0(config), config, has_plugins=False))
 
     assert all(key in notes("") for key in ("durability", "every_hours", "jwt_roles_expire"))
@@ -135,6 +145,8 @@ def test_an_upgrade_names_the_defaults_that_change(tmp_path):
         ("", {"has_plugins": True}, "rooms.open = true"),
         ("", {"has_plugins": True}, "rooms.open = false"),
         (JWKS + ISSUER + 'auth.jwt_audience = "*"', {"has_plugins": False}, 'auth.jwt_audience = ""'),
+        (HMAC, {"has_plugins": False}, 'auth.jwt_audience = ""'),
+        (JWT + SECRET, {"has_plugins": False}, 'auth.jwt_audience = ""'),
         (ON, {"has_plugins": True, "has_login_handler": True}, 'auth.provider = "plugin"'),
     ],
 )
