@@ -819,7 +819,8 @@ class Timer(ABC):
     ) -> None:
         """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
-        This replaces the object's timer of the same name. A `datetime` needs a time zone.
+        This replaces the object's timer of the same name. A `datetime` needs a time zone. A past time is due
+        at once, but a constant duration such as `at=30` is refused when the plugin loads.
 
         With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from
         now, unless `after_s` or `at` is given. The shortest period is 0.1 seconds. After an outage, or after

@@ -5,8 +5,11 @@ from textwrap import dedent
 
 import pytest
 
+from connserver.cluster.feature_levels import OLDEST
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
+from partition.loading.assembly import assemble
+from partition.loading.loader import load_plugin
 from tests.support.plugin_folders import plugin_folder
 
 HEAD = """
@@ -26,6 +29,7 @@ class Scored(RoomObject):
         super().on_join(ctx, member)
 """
 BUY = '@plugin.method("shop.buy")\ndef buy(ctx, me):\n    {}  # here'
+EGG = BUY.format('ctx.timer("egg").set("game.ring", {})')
 CLUB = '@plugin.room("club")\nclass Club(RoomObject):\n    '
 CARD = "@dataclass\nclass Card:\n    audience: str\n"
 
@@ -86,6 +90,27 @@ CASES = {
         BUY.format('drawer = "ann"; ctx.room("club").send(to=drawer, word="giraffe")'),
         "send(to=…) reaches every member",
         ("to=drawer", '**{"to": drawer}'),
+    ),
+    "a duration as a timer's time": (EGG.format("at=30"), "write after_s=", ("at=", "after_s=")),
+    "a named duration as a timer's time": (
+        "MINUTE_S = 60\n" + EGG.format("at=2.5 * MINUTE_S"),
+        "write after_s=",
+        ("at=", "after_s="),
+    ),
+    "a duration for a timer in a variable": (
+        BUY.format('timer = ctx.timer("egg"); timer.set("game.ring", at=30)'),
+        "write after_s=",
+        ("at=", "after_s="),
+    ),
+    "a duration as the end of roles": (
+        BUY.format('return Login(roles=["gm"], until=3600)'),
+        "write until=ctx.now + ",
+        ("until=", "until=ctx.now + "),
+    ),
+    "a duration as the time to rewind to": (
+        BUY.format('ctx.rewind("ships", at=0.1)'),
+        "write at=ctx.now - ",
+        ("at=", "at=ctx.now - "),
     ),
     "a base class that ends the chain": (
         """
@@ -231,6 +256,11 @@ def test_a_mistake_is_refused_until_it_is_edited(tmp_path, case):
         """,
         'if __name__ == "__main__":\n    (Path(__file__).parents[1] / "web" / "map.json").touch()',
         "GAME = Path(__file__).parent.parent",
+        EGG.format("at=0"),
+        EGG.format("at=1_800_000_000"),
+        EGG.format("at=me.boiled_at + 3600"),  # due at once while the field has its default of 0
+        "due = 30\n" + BUY.format('due = ctx.now; ctx.timer("egg").set("game.ring", at=due)'),
+        BUY.format("me.cursor.set(at=3)"),
         CLUB + '@method("club.say")\n    def say(self, ctx, member, me: bool = False): ...',
         CLUB + '@method("club.say")\n    def say(self, ctx, who: Any): ...',
         CARD + CLUB + "hands: dict[str, list[Card]] = shared({}, owner=True)",
@@ -248,3 +278,10 @@ def test_a_file_that_is_imported_under_a_condition_may_be_left_out(tmp_path):
         "from .main import plugin\n@plugin.method('win')\ndef win(ctx, me): ..."
     )
     TestWorld([folder], groups=1)
+
+
+def test_a_version_that_0_9_0_has_stored_keeps_its_duration_as_a_time(tmp_path):
+    plugin = load_plugin(plugin_folder(tmp_path, "game", HEAD + EGG.format("at=30")))
+    assemble([plugin], levels={"game": OLDEST})
+    with pytest.raises(PluginLoadError, match="write after_s="):
+        assemble([plugin])
