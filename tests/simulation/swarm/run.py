@@ -22,6 +22,7 @@ from connserver.admin.client import Admin
 from connserver.admin.nodes.groups import split_group
 from connserver.admin.roles import OPERATOR, Operator
 from connserver.errors import ClusterError
+from partition.features.sessions.auth.gate import SUSPEND_S
 from tests.simulation.checkers import Violation
 from tests.simulation.swarm.cluster.environment import swarm_environment
 from tests.simulation.swarm.cluster.operator import TracedProgress
@@ -43,6 +44,7 @@ from tests.simulation.swarm.restores.plans import (
     with_restores,
 )
 from tests.simulation.swarm.stored import Fields, Stored
+from tests.simulation.whole.bots import SentRequest
 
 SETTLE_TIMEOUT_S = 20.0
 COMMAND_TIMEOUT_S = 60.0
@@ -153,10 +155,17 @@ class Run:
 
     def call(self, player: Player, msg: str, **fields: Any) -> Fields:
         """Make a request that must succeed, and wait for its reply."""
-        request = player.ask(msg, **fields)
-        self.scripts.wait(lambda: request is None or request.reply, SETTLE_TIMEOUT_S)
+        request = self._ask(player, msg, fields)
+        if request and request.reply and request.reply.get("code") == "gate_failed":
+            self.scripts.sleep(SUSPEND_S)  # injected timeouts have suspended the gate beyond the end of play
+            request = self._ask(player, msg, fields)
         require(request and request.done, f"{msg} fails", player.user, request)
         return request.reply
+
+    def _ask(self, player: Player, msg: str, fields: Fields) -> SentRequest | None:
+        request = player.ask(msg, **fields)
+        self.scripts.wait(lambda: request is None or request.reply, SETTLE_TIMEOUT_S)
+        return request
 
     def execute(self) -> None:
         patches = [patch for feature in self._features.values() for patch in feature.patches()]
