@@ -92,7 +92,10 @@ def _migrated_name(field: str, schema: int, kind: Kind) -> str:
     down = range(schema - 1, kind.schema - 1, -1)
     for step in (*map(kind.up.get, up), *map(kind.down.get, down)):
         if isinstance(step, DeclaredMigration):
-            for source, target in list(step.moved.items())[:: -1 if down else 1]:
+            moves = list(step.moved.items())
+            if down:
+                moves.reverse()
+            for source, target in moves:
                 if "." not in source:  # a rename swaps two fields if both exist
                     field = {source: target, target: source}.get(field, field)
             if field in step.dropped:

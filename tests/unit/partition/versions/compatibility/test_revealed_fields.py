@@ -130,3 +130,11 @@ def test_a_rollback_asks_only_if_it_reveals():
     world = TestWorld([private], groups=1)
     world.use([public], allow_harm=True)
     assert not asks(world, private, rollback=True)
+
+
+def test_a_rollback_follows_renames_in_reverse_order():
+    first = game("room", {"word": "", "hint": shared("")}, type_=str)
+    second = game("room", {"hint": "", "clue": ""}, type_=str, renamed={"hint": "clue", "word": "hint"})
+    world = TestWorld([first], groups=1)
+    assert not asks(world, second)
+    assert asks(world, first, rollback=True)
