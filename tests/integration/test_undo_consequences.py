@@ -295,6 +295,30 @@ def test_what_burns_after_the_plan_is_reported_and_undone_next(site):
     assert (site.undo(), site.columns(), kinds(site)) == ([], [28, 29, 30], [])
 
 
+@pytest.mark.parametrize("cause", ["fire", "bomb", "run of a bomb"])
+def test_repeating_the_undo_of_one_action_undoes_what_followed_its_plan(site, cause):
+    built = [28, 29, 30, 31]
+    site.act(site.ann, "build", *built)
+    if cause == "fire":
+        site.spawn(site.mal, "Fire", (30, 11), columns=built)
+    else:
+        site.put_bomb(site.mal, ZONES[0], *built)
+    site.world.advance(0.5 if cause == "fire" else 2.2)
+    action = site.plan().undone[-2 if cause == "run of a bomb" else -1][0].action
+
+    def plan():
+        return selection.plan_action(site.undos.admin, action, COUNTING)
+
+    first = plan()
+    site.world.advance(1)
+    site.undos.execute(first)
+    assert "run the command again" in first.remaining[0] and site.columns() != built
+    site.undos.execute(plan())
+    assert (site.columns(), site.wood(site.mal), kinds(site)) == (built, [WOOD], [])
+    with pytest.raises(ClusterError, match="has already been undone"):
+        plan()
+
+
 def test_flames_that_spread_after_the_plan_do_not_cancel_the_undo(site):
     site.act(site.ann, "build", 28, 29, 30, 31)
     site.spawn(site.mal, "Flame", (28, 11))

@@ -81,20 +81,26 @@ def _warn_of_gains(plan: Plan, user: str, login: str) -> Iterator[str]:
 
 
 def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
-    """Plan to undo a single action, which may itself be an undo."""
+    """Plan to undo a single action, which may itself be an undo.
+
+    For one that is undone already, plan to undo what its timers and entities have done since that plan.
+    """
     with open_history(admin, consistent=True) as history:
         selection = Selection(admin, history, options)
-        if action in selection.undone:
-            raise ClusterError(f"the action {action} has already been undone")
         history.require_since(history.groups, action_start(action))
         if not history.has_action(action):
             raise ClusterError(f"the history has no action {action}")
+        undo = selection.undone.get(action)
         # Undoing only the run of a player's timer would restore the timer, and so repeat the run.
         setter = history.lineage.setter_of(action)
-        if setter is not None and setter.user_oid and setter.action not in selection.ignored:
-            action = setter.action
-        selection.options = replace(options, action=action)
-        return selection.plan([action], {action}, of_server=True)
+        root = action
+        if setter is not None and setter.user_oid and selection.undone.get(setter.action) == undo:
+            root = setter.action
+        selection.options = replace(options, action=root)
+        plan = selection.plan([root], set() if undo else {root}, of_server=True)
+    if undo and not plan.objects and not plan.stays:
+        raise ClusterError(f"the action {action} has already been undone")
+    return plan
 
 
 class Selection:

@@ -39,6 +39,10 @@ def _stamped_by(changes: list[Change]) -> Counter[str]:
     return +stamped
 
 
+def _advises_repeating(plan: Plan) -> bool:
+    return any("went on after the plan" in text for text in plan.remaining)
+
+
 class Undo(Feature):
     """`tickets` has those that an undo may have removed, which the other oracles then do not expect.
 
@@ -58,12 +62,12 @@ class Undo(Feature):
         since = self._since(turn)
         self.run.scripts.sleep(0.5)
         undo, plan = self._undo_user(turn.player.name, since)
-        if any("went on after the plan" in text for text in plan.remaining):  # the advice is to repeat it
+        if _advises_repeating(plan):
             _, repeated = self._undo_user(turn.player.name, since)
             for kept in repeated.stays:
                 self.kept.update(_stamped_by(kept.changes))
         if turn.dice % 3 == 0:
-            self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
+            self._revert(undo)
         changes.user_history(self.admin, turn.player.name, limit=5)
 
     def _undo_user(self, name: str, since: str, attempts: int = ATTEMPTS) -> tuple[UUID, Plan]:
@@ -74,6 +78,12 @@ class Undo(Feature):
             if attempts == 1:
                 raise
             return self._undo_user(name, since, attempts - 1)
+
+    def _revert(self, undo: UUID) -> None:
+        plan = prepare_undo(self.admin, action=str(undo), counters=COUNTERS)
+        self._execute(plan)
+        if _advises_repeating(plan):
+            self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
 
     @action(0.3, blocks=True)
     def area(self, turn: Turn) -> None:
