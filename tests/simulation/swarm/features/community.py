@@ -9,6 +9,7 @@ from typing import Any
 from connserver.parts import ordering, passwords
 from connserver.parts.ranking import boards, ranking
 from tests.simulation.swarm.cluster.environment import Patch
+from tests.simulation.swarm.cluster.world import MIDNIGHT
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.handlers import Handlers
@@ -21,6 +22,14 @@ WINNERS = 2
 
 
 class Community(Feature):
+    def __init__(self, run) -> None:
+        super().__init__(run)
+        self._is_lottery_due = True
+
+    def prepare(self) -> None:
+        """Logins start the schedule, so it misses this midnight if they have waited that long for routes."""
+        self._is_lottery_due = self.world.unix_time < MIDNIGHT
+
     def patches(self) -> list[Patch]:
         return [
             (boards, "GRACE_S", 1.5),
@@ -107,7 +116,7 @@ class Community(Feature):
     def check_settled(self, stored: Stored) -> None:
         if not self.has_steps:
             return
-        require(stored.tickets["lottery"], "a recurring job has not run")
+        require(stored.tickets["lottery"] or not self._is_lottery_due, "a recurring job has not run")
         self._check_contacts(stored)
         ended = self._read_board("season", previous=True)
         sums = ended + self._read_board("season")
