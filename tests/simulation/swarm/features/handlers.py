@@ -9,6 +9,7 @@ from connserver.admin import calls
 from partition import worker
 from partition.features.dispatcher import Dispatcher
 from partition.kernel.handlers.methods import Method
+from partition.kernel.waiting import retries
 from partition.process import promotion
 from partition.testing.faults import INJECTED, HandlerFaults
 from tests.simulation.swarm.cluster.environment import Patch
@@ -40,6 +41,7 @@ class Handlers(Feature):
         return [
             (promotion, "Dispatcher", partial(Dispatcher, on_return=self._on_return)),
             (worker, "IncidentFile", lambda folder, node: self),
+            (retries, "KEPT_PLACE_S", 15.0),  # so that it expires while the audit still waits
         ]
 
     def inherit(self, former: Handlers) -> None:
